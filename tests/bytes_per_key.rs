@@ -20,18 +20,25 @@ fn resident_bytes() -> usize {
     pages.parse::<usize>().expect("a number") * rustix::param::page_size()
 }
 
-#[test]
-fn a_million_small_keys_have_little_memory_overhead() {
-    let before = resident_bytes();
-    let mut store = Store::new(1);
-    for n in 0..KEYS {
-        let key = format!("key:{n:012}");
-        store.set(LogIndex(n + 1), key.as_bytes(), &VALUE);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_million_small_keys_have_little_memory_overhead() {
+        let before = resident_bytes();
+        let mut store = Store::new(1);
+        for n in 0..KEYS {
+            let key = format!("key:{n:012}");
+            store.set(LogIndex(n + 1), key.as_bytes(), &VALUE);
+        }
+        let resident = resident_bytes() - before;
+        let (keys, counted) = (store.len(), store.bytes());
+        println!("{} resident and {} counted bytes a key", resident / keys, counted / keys);
+        assert!(resident / keys <= RESIDENT_BYTES_PER_KEY_MAX, "{} bytes a key", resident / keys);
+        // The memory that `--memory-max` counts is within 10% of the resident memory.
+        assert!(
+            counted.abs_diff(resident) * 10 <= resident,
+            "{counted} counted, {resident} resident"
+        );
     }
-    let resident = resident_bytes() - before;
-    let (keys, counted) = (store.len(), store.bytes());
-    println!("{} resident and {} counted bytes a key", resident / keys, counted / keys);
-    assert!(resident / keys <= RESIDENT_BYTES_PER_KEY_MAX, "{} bytes a key", resident / keys);
-    // The memory that `--memory-max` counts is within 10% of the resident memory.
-    assert!(counted.abs_diff(resident) * 10 <= resident, "{counted} counted, {resident} resident");
 }

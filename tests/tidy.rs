@@ -464,29 +464,6 @@ fn a_crate_begins_with_what_it_does() {
     report("the notice about the API follows the summary", &breaches);
 }
 
-/// Otherwise a renamed test would return to the quick ones unnoticed.
-#[test]
-fn every_listed_test_exists() {
-    let sources = sources();
-    let exists = |binary: &str, name: &str| {
-        let directory = binary.trim_start_matches("kvorum_");
-        let (modules, function) = name.rsplit_once("::").unwrap_or(("", name));
-        let function = if function.is_empty() { String::new() } else { format!("fn {function}(") };
-        let is_in =
-            |path: &str, name: &str| path.contains(name) && words(path).any(|it| it == name);
-        sources.iter().filter(|it| is_in(&it.path, directory)).any(|Source { path, text }| {
-            let has = |name| is_in(path, name) || text.contains(&format!("mod {name} {{"));
-            words(modules).all(has) && text.contains(&function)
-        })
-    };
-    let lines = include_str!("tiers.txt").lines().filter(|line| !line.starts_with('#'));
-    let breaches: Vec<String> = (lines.filter_map(|line| line.split_once(' ')))
-        .filter(|(binary, name)| !exists(binary, name))
-        .map(|(binary, name)| format!("{binary} {name}"))
-        .collect();
-    report("tests/tiers.txt lists tests that do not exist", &breaches);
-}
-
 /// The README documents the test command; `.ci/run` must run the same one.
 #[test]
 fn the_readme_and_ci_run_the_same_tests() {

@@ -256,24 +256,6 @@ fn totals(measurement: &Measurement) -> (u64, u64) {
 }
 
 #[test]
-fn all_protocols_fill_the_key_space_and_answer_every_request() {
-    for protocol in PROTOCOLS {
-        for window in ["--pipeline=1", "--pipeline=16", "--pipeline=5 --refill"] {
-            let server = Server::start(protocol, Manner::Plain);
-            let measured = server
-                .measure(&format!(
-                    "--preload --key-space=500 --connections=3 --get=8 --set=2 --check \
-                     --requests=2003 {window}"
-                ))
-                .unwrap();
-            assert_eq!(totals(&measured), (2003, 0), "{protocol:?} {window}");
-            assert_eq!(measured.recorder.kind(Kind::Get).absent, 0, "{protocol:?} {window}");
-            assert_eq!(server.store.lock().unwrap().len(), 500);
-        }
-    }
-}
-
-#[test]
 fn deletes_and_absent_keys_are_counted() {
     for protocol in PROTOCOLS {
         let server = Server::start(protocol, Manner::Plain);
@@ -307,19 +289,6 @@ fn writes_are_done_when_enough_replicas_hold_them() {
 }
 
 #[test]
-fn replies_may_come_in_pieces_and_be_larger_than_any_buffer() {
-    for protocol in PROTOCOLS {
-        let server = Server::start(protocol, Manner::Dribbling);
-        let flags = "--preload --key-space=50 --connections=2 --pipeline=8 --check --requests=300";
-        assert_eq!(totals(&server.measure(flags).unwrap()), (300, 0), "{protocol:?}");
-        let server = Server::start(protocol, Manner::Plain);
-        let flags = "--preload --key-space=3 --connections=2 --pipeline=3 --check --requests=12 \
-                     --value-bytes=700000";
-        assert_eq!(totals(&server.measure(flags).unwrap()), (12, 0), "{protocol:?}");
-    }
-}
-
-#[test]
 fn keys_keep_the_sizes_of_their_values_from_run_to_run() {
     for protocol in PROTOCOLS {
         let server = Server::start(protocol, Manner::Plain);
@@ -342,23 +311,6 @@ fn binary_replies_may_overtake_each_other() {
         let flags = "--preload --key-space=100 --connections=2 --pipeline=7 --check --requests=999";
         let measured = server.measure(&format!("{flags} {window}")).unwrap();
         assert_eq!(totals(&measured), (999, 0));
-    }
-}
-
-#[test]
-fn an_open_loop_sends_each_request_of_its_schedule_once() {
-    for flags in [
-        "--rate=20000 --requests=400",
-        "--rate=1000000 --requests=5000",
-        "--rate=1000000 --requests=5000 --pipeline=4",
-        "--rate=2000 --requests=100 --spin",
-        "--rate=4000 --seconds=0.1",
-    ] {
-        let server = Server::start(Protocol::Resp, Manner::Plain);
-        let measured = server.measure(&format!("--connections=3 {flags}")).unwrap();
-        let expected = if flags.contains("seconds") { 400 } else { 0 };
-        let args = server.args(flags);
-        assert_eq!(totals(&measured), (args.requests.unwrap_or(expected), 0), "{flags}");
     }
 }
 
@@ -456,30 +408,6 @@ fn both_sides_of_a_comparison_get_the_same_work() {
 }
 
 #[test]
-fn a_comparison_ends_at_the_first_failure_and_names_the_side() {
-    let sound = Server::start(Protocol::Resp, Manner::Plain);
-    for (manner, flags, expected) in [
-        (Manner::ReadOnly, "--set=1", "a request failed; set: BUSY"),
-        (Manner::ReadOnly, "--preload --key-space=10", "10 values could not be stored"),
-        (Manner::Closing, "--set=1", "lost a connection"),
-        (Manner::Plain, "--requests=0", "nothing was measured"),
-    ] {
-        let other = Server::start(Protocol::Resp, manner);
-        let flags = format!("--rounds=1 --requests=20 {flags}");
-        let error = |servers: &Server, beside: &Server| {
-            let args = servers.args(&format!("--beside={} {flags}", beside.address));
-            compare(&args, &[]).unwrap_err().to_string()
-        };
-        let message = error(&other, &sound);
-        assert!(message.starts_with("--servers: ") && message.contains(expected), "{message}");
-        if manner != Manner::Plain {
-            let message = error(&sound, &other);
-            assert!(message.starts_with("--beside: ") && message.contains(expected), "{message}");
-        }
-    }
-}
-
-#[test]
 fn a_server_without_the_binary_protocol_may_be_a_redis() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -494,18 +422,6 @@ fn a_server_without_the_binary_protocol_may_be_a_redis() {
     let server = Server { protocol: Protocol::Binary, address, store: Store::default() };
     let error = server.measure("--get=1").unwrap_err().to_string();
     assert!(error.contains("for Redis, use --protocol resp"), "{error}");
-}
-
-#[test]
-fn invalid_options_are_rejected_before_any_request() {
-    let server = Server::start(Protocol::Binary, Manner::Plain);
-    assert!(server.measure("--wait=1").unwrap_err().is_usage());
-    let server = Server::start(Protocol::Resp, Manner::Plain);
-    for flags in
-        ["--key-bytes=2 --key-space=101", "--get=0", "--value-bytes=60000000 --pipeline=2 --set=1"]
-    {
-        assert!(server.measure(flags).unwrap_err().is_usage(), "{flags}");
-    }
 }
 
 #[test]
@@ -534,4 +450,98 @@ fn a_report_contains_the_measurements() {
     let report = Report::new(&args, &nothing);
     assert_eq!(report.to_json()["server_cpu"], serde_json::Value::Null);
     assert!(report.to_string().contains("0 requests"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn all_protocols_fill_the_key_space_and_answer_every_request() {
+        for protocol in PROTOCOLS {
+            for window in ["--pipeline=1", "--pipeline=16", "--pipeline=5 --refill"] {
+                let server = Server::start(protocol, Manner::Plain);
+                let measured = server
+                    .measure(&format!(
+                        "--preload --key-space=500 --connections=3 --get=8 --set=2 --check \
+                         --requests=2003 {window}"
+                    ))
+                    .unwrap();
+                assert_eq!(totals(&measured), (2003, 0), "{protocol:?} {window}");
+                assert_eq!(measured.recorder.kind(Kind::Get).absent, 0, "{protocol:?} {window}");
+                assert_eq!(server.store.lock().unwrap().len(), 500);
+            }
+        }
+    }
+
+    #[test]
+    fn replies_may_come_in_pieces_and_be_larger_than_any_buffer() {
+        for protocol in PROTOCOLS {
+            let server = Server::start(protocol, Manner::Dribbling);
+            let flags =
+                "--preload --key-space=50 --connections=2 --pipeline=8 --check --requests=300";
+            assert_eq!(totals(&server.measure(flags).unwrap()), (300, 0), "{protocol:?}");
+            let server = Server::start(protocol, Manner::Plain);
+            let flags = "--preload --key-space=3 --connections=2 --pipeline=3 --check \
+                         --requests=12 --value-bytes=700000";
+            assert_eq!(totals(&server.measure(flags).unwrap()), (12, 0), "{protocol:?}");
+        }
+    }
+
+    #[test]
+    fn an_open_loop_sends_each_request_of_its_schedule_once() {
+        for flags in [
+            "--rate=20000 --requests=400",
+            "--rate=1000000 --requests=5000",
+            "--rate=1000000 --requests=5000 --pipeline=4",
+            "--rate=2000 --requests=100 --spin",
+            "--rate=4000 --seconds=0.1",
+        ] {
+            let server = Server::start(Protocol::Resp, Manner::Plain);
+            let measured = server.measure(&format!("--connections=3 {flags}")).unwrap();
+            let expected = if flags.contains("seconds") { 400 } else { 0 };
+            let args = server.args(flags);
+            assert_eq!(totals(&measured), (args.requests.unwrap_or(expected), 0), "{flags}");
+        }
+    }
+
+    #[test]
+    fn a_comparison_ends_at_the_first_failure_and_names_the_side() {
+        let sound = Server::start(Protocol::Resp, Manner::Plain);
+        for (manner, flags, expected) in [
+            (Manner::ReadOnly, "--set=1", "a request failed; set: BUSY"),
+            (Manner::ReadOnly, "--preload --key-space=10", "10 values could not be stored"),
+            (Manner::Closing, "--set=1", "lost a connection"),
+            (Manner::Plain, "--requests=0", "nothing was measured"),
+        ] {
+            let other = Server::start(Protocol::Resp, manner);
+            let flags = format!("--rounds=1 --requests=20 {flags}");
+            let error = |servers: &Server, beside: &Server| {
+                let args = servers.args(&format!("--beside={} {flags}", beside.address));
+                compare(&args, &[]).unwrap_err().to_string()
+            };
+            let message = error(&other, &sound);
+            assert!(message.starts_with("--servers: ") && message.contains(expected), "{message}");
+            if manner != Manner::Plain {
+                let message = error(&sound, &other);
+                assert!(
+                    message.starts_with("--beside: ") && message.contains(expected),
+                    "{message}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_options_are_rejected_before_any_request() {
+        let server = Server::start(Protocol::Binary, Manner::Plain);
+        assert!(server.measure("--wait=1").unwrap_err().is_usage());
+        let server = Server::start(Protocol::Resp, Manner::Plain);
+        for flags in [
+            "--key-bytes=2 --key-space=101",
+            "--get=0",
+            "--value-bytes=60000000 --pipeline=2 --set=1",
+        ] {
+            assert!(server.measure(flags).unwrap_err().is_usage(), "{flags}");
+        }
+    }
 }

@@ -100,20 +100,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_may_have_more_elements_than_a_command_has_arguments() {
-        let count = RESP_ARGS_MAX + 1;
-        for (kind, element) in [('*', "_\r\n"), ('~', "_\r\n"), ('%', "_\r\n_\r\n")] {
-            let reply = format!("{kind}{count}\r\n{}", element.repeat(count));
-            let length = match Value::decode(reply.as_bytes()) {
-                Some(Value::Array(values) | Value::Set(values)) => values.len(),
-                Some(Value::Map(pairs)) => pairs.len(),
-                _ => 0,
-            };
-            assert_eq!(length, count, "{kind}");
-        }
-    }
-
-    #[test]
     fn every_type_is_read() {
         let text = |text: &str| Value::Bytes(text.into());
         for (reply, value) in [
@@ -161,6 +147,24 @@ mod tests {
             &deep,
         ] {
             assert_eq!(Value::decode(reply.as_bytes()), None);
+        }
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn a_reply_may_have_more_elements_than_a_command_has_arguments() {
+            let count = RESP_ARGS_MAX + 1;
+            for (kind, element) in [('*', "_\r\n"), ('~', "_\r\n"), ('%', "_\r\n_\r\n")] {
+                let reply = format!("{kind}{count}\r\n{}", element.repeat(count));
+                let length = match Value::decode(reply.as_bytes()) {
+                    Some(Value::Array(values) | Value::Set(values)) => values.len(),
+                    Some(Value::Map(pairs)) => pairs.len(),
+                    _ => 0,
+                };
+                assert_eq!(length, count, "{kind}");
+            }
         }
     }
 }

@@ -135,12 +135,16 @@ mod tests {
         assert!((900..1100).contains(&many), "{many}");
     }
 
-    #[test]
-    fn periodic_workloads_are_sampled_evenly() {
-        for pattern in [2, 3, 16, 64, 100, 127, 128, 129, 255, 256] {
-            let timed = timed(128 * pattern * 1000, PAUSE / 100_000, pattern);
-            let (least, most) = (timed.iter().min().unwrap(), timed.iter().max().unwrap());
-            assert!(*least > 800 && *most < 1200, "{pattern}: {least} to {most}");
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn periodic_workloads_are_sampled_evenly() {
+            for pattern in [2, 3, 16, 64, 100, 127, 128, 129, 255, 256] {
+                let timed = timed(128 * pattern * 1000, PAUSE / 100_000, pattern);
+                let (least, most) = (timed.iter().min().unwrap(), timed.iter().max().unwrap());
+                assert!(*least > 800 && *most < 1200, "{pattern}: {least} to {most}");
+            }
         }
     }
 }

@@ -82,21 +82,6 @@ fn invalid_text_is_rejected_with_its_place() {
 }
 
 #[test]
-fn levels_and_work_are_limited() {
-    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
-    assert_eq!(canonical(&nested(127)), nested(127));
-    assert_eq!(Document::parse(nested(128).as_bytes()), Err(Error::TooDeep));
-    assert_eq!([127, 128].map(|it| Json::is_bounded(nested(it).as_bytes())), [true, false]);
-    let filters = |depth| format!("${}{}", "..[?$".repeat(depth), "]".repeat(depth));
-    for path in ["$..*..*..*..*..*..a".to_owned(), filters(8), "[0,0]".repeat(200)] {
-        assert!(matches!(select(&nested(127), &path), Err(Error::TooMuchWork(_))), "{path}");
-    }
-    for path in [filters(9), ".a".repeat(257)] {
-        assert!(matches!(select("1", &path), Err(Error::Path(..))), "{path}");
-    }
-}
-
-#[test]
 fn removals_may_repeat_nest_and_touch() {
     let document = r#"{"a":[1,2,3],"b":{"a":","},"c":0}"#;
     for (path, expected, count) in [
@@ -221,6 +206,25 @@ fn an_outline_follows_the_text_through_splices() {
         let root = outline.root(&base);
         for (at, (name, _)) in Json::new(&text).members().enumerate() {
             assert_eq!(root.member(name.text()).map(|it| it.0), Some(at), "seed {seed}");
+        }
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn levels_and_work_are_limited() {
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        assert_eq!(canonical(&nested(127)), nested(127));
+        assert_eq!(Document::parse(nested(128).as_bytes()), Err(Error::TooDeep));
+        assert_eq!([127, 128].map(|it| Json::is_bounded(nested(it).as_bytes())), [true, false]);
+        let filters = |depth| format!("${}{}", "..[?$".repeat(depth), "]".repeat(depth));
+        for path in ["$..*..*..*..*..*..a".to_owned(), filters(8), "[0,0]".repeat(200)] {
+            assert!(matches!(select(&nested(127), &path), Err(Error::TooMuchWork(_))), "{path}");
+        }
+        for path in [filters(9), ".a".repeat(257)] {
+            assert!(matches!(select("1", &path), Err(Error::Path(..))), "{path}");
         }
     }
 }

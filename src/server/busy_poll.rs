@@ -135,14 +135,6 @@ mod tests {
     }
 
     #[test]
-    fn polling_backs_off_while_work_comes_late() {
-        let mut busy_poll = BusyPoll::default();
-        assert_eq!(waits(&mut busy_poll, 50, 10), (1000, 1000));
-        assert_eq!(waits(&mut busy_poll, 5000, 10), (12, 0));
-        assert!(waits(&mut busy_poll, 50, 10).1 > 870);
-    }
-
-    #[test]
     fn polling_backs_off_on_a_contended_core() {
         assert_eq!(waits(&mut BusyPoll::default(), 50, 3000), (12, 12));
     }
@@ -173,5 +165,17 @@ mod tests {
     #[test]
     fn a_light_load_has_no_window() {
         assert_eq!([400, 800].map(|gap| window_us(500, 200, gap, 4096)), [500, 0]);
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn polling_backs_off_while_work_comes_late() {
+            let mut busy_poll = BusyPoll::default();
+            assert_eq!(waits(&mut busy_poll, 50, 10), (1000, 1000));
+            assert_eq!(waits(&mut busy_poll, 5000, 10), (12, 0));
+            assert!(waits(&mut busy_poll, 50, 10).1 > 870);
+        }
     }
 }

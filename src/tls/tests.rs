@@ -148,38 +148,6 @@ fn meet(client: Session, server: Session, step: usize) -> io::Result<[End; 2]> {
 }
 
 #[test]
-fn bytes_arrive_intact_however_they_are_split() {
-    let files = Files::new();
-    for (step, room) in [(1, 1), (1, 300_000), (7, 50), (5000, 300_000), (usize::MAX, 300_000)] {
-        let [mut client, mut server] =
-            meet(files.client(None, "localhost"), files.server(false), step).unwrap();
-        let sent: Vec<u8> =
-            (0..300_000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
-        let sent = if step.saturating_mul(room) < 1000 { &sent[..20_000] } else { &sent[..] };
-        let (mut accepted, mut received) = (0, Vec::new());
-        while received.len() < sent.len() {
-            match client.write(&sent[accepted..]) {
-                Ok(count) => accepted += count,
-                Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
-            }
-            assert!(client.0.unsent_bytes() <= UNSENT_BYTES_MAX);
-            client.flush();
-            client.1.deliver(&mut server.1);
-            loop {
-                match server.read(room) {
-                    Ok(bytes) => received.extend(bytes),
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    Err(error) => panic!("{error}"),
-                }
-            }
-            assert!(!server.0.has_more(), "the wire is empty");
-        }
-        assert!(received == sent, "in steps of {step}, read by {room}");
-        assert_eq!((client.0.unsent_bytes(), client.0.wants_write()), (0, false));
-    }
-}
-
-#[test]
 fn data_that_exceeds_the_buffer_is_reported_as_pending() {
     let files = Files::new();
     let [mut client, mut server] =
@@ -309,5 +277,42 @@ fn an_error_names_the_invalid_file() {
         let expected = format!("{}: ", files.path(named).display());
         assert!(error.starts_with(&expected) && error.contains(words), "{error}");
         assert!(!error.contains('\n'));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn bytes_arrive_intact_however_they_are_split() {
+        let files = Files::new();
+        for (step, room) in [(1, 1), (1, 300_000), (7, 50), (5000, 300_000), (usize::MAX, 300_000)]
+        {
+            let [mut client, mut server] =
+                meet(files.client(None, "localhost"), files.server(false), step).unwrap();
+            let sent: Vec<u8> =
+                (0..300_000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
+            let sent = if step.saturating_mul(room) < 1000 { &sent[..20_000] } else { &sent[..] };
+            let (mut accepted, mut received) = (0, Vec::new());
+            while received.len() < sent.len() {
+                match client.write(&sent[accepted..]) {
+                    Ok(count) => accepted += count,
+                    Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
+                }
+                assert!(client.0.unsent_bytes() <= UNSENT_BYTES_MAX);
+                client.flush();
+                client.1.deliver(&mut server.1);
+                loop {
+                    match server.read(room) {
+                        Ok(bytes) => received.extend(bytes),
+                        Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                        Err(error) => panic!("{error}"),
+                    }
+                }
+                assert!(!server.0.has_more(), "the wire is empty");
+            }
+            assert!(received == sent, "in steps of {step}, read by {room}");
+            assert_eq!((client.0.unsent_bytes(), client.0.wants_write()), (0, false));
+        }
     }
 }

@@ -30,29 +30,6 @@ fn allocations(mut call: impl FnMut()) -> u64 {
     crate::counting::allocations() - before
 }
 
-#[test]
-fn a_call_allocates_what_it_returns() {
-    let server = Server::start(&[]);
-    let client = connect(&server, 10);
-    client.set("k", [7; 100]).unwrap();
-    let sets = allocations(|| assert!(client.set("k", [7; 100]).is_ok()));
-    assert!(sets <= MEMBERS_MAX, "{sets} in {CALLS} SETs");
-    let deletes = allocations(|| assert_eq!(client.delete("absent").unwrap().count, 0));
-    assert!(deletes <= MEMBERS_MAX, "{deletes} in {CALLS} DELETEs");
-    let misses = allocations(|| assert_eq!(client.get("absent").unwrap(), None));
-    assert!(misses <= MEMBERS_MAX, "{misses} in {CALLS} GETs of nothing");
-    for read_from in [ReadFrom::Leader, ReadFrom::Random, ReadFrom::RoundRobin, ReadFrom::Nearest] {
-        let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
-        let gets = allocations(|| {
-            assert_eq!(client.with(call).get("k").unwrap().unwrap().value.len(), 100);
-        });
-        assert!((CALLS..=CALLS + MEMBERS_MAX).contains(&gets), "{gets} in {CALLS} GETs");
-    }
-    // The two values, and the list in the reply and in the result.
-    let many = allocations(|| assert_eq!(client.get_many(&["k", "k"]).unwrap().len(), 2));
-    assert!(many <= 4 * CALLS + MEMBERS_MAX, "{many} in {CALLS} GETs of two keys");
-}
-
 /// One of those who wait receives for the others: their values, and nothing else.
 #[test]
 fn threads_that_share_a_connection_allocate_what_they_return() {
@@ -73,30 +50,59 @@ fn threads_that_share_a_connection_allocate_what_they_return() {
     assert!(sum <= most, "{counts:?}");
 }
 
-#[test]
-fn a_pipeline_allocates_nothing() {
-    const DEPTH: u64 = 64;
-    let server = Server::start(&[]);
-    let client = connect(&server, 1);
-    for read_from in [ReadFrom::Leader, ReadFrom::RoundRobin] {
-        let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
-        let in_flight_max = usize::try_from(DEPTH).unwrap();
-        let mut pipeline = client.pipeline(PipelineOptions { in_flight_max, call }).unwrap();
-        let counted = allocations(|| {
-            for number in 0..DEPTH {
-                let key = number.to_le_bytes();
-                match number % 3 {
-                    0 => pipeline.set(&key, &[7; 100]),
-                    1 => pipeline.get(&(number - 1).to_le_bytes()),
-                    _ => pipeline.delete(&key),
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_call_allocates_what_it_returns() {
+        let server = Server::start(&[]);
+        let client = connect(&server, 10);
+        client.set("k", [7; 100]).unwrap();
+        let sets = allocations(|| assert!(client.set("k", [7; 100]).is_ok()));
+        assert!(sets <= MEMBERS_MAX, "{sets} in {CALLS} SETs");
+        let deletes = allocations(|| assert_eq!(client.delete("absent").unwrap().count, 0));
+        assert!(deletes <= MEMBERS_MAX, "{deletes} in {CALLS} DELETEs");
+        let misses = allocations(|| assert_eq!(client.get("absent").unwrap(), None));
+        assert!(misses <= MEMBERS_MAX, "{misses} in {CALLS} GETs of nothing");
+        for read_from in
+            [ReadFrom::Leader, ReadFrom::Random, ReadFrom::RoundRobin, ReadFrom::Nearest]
+        {
+            let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
+            let gets = allocations(|| {
+                assert_eq!(client.with(call).get("k").unwrap().unwrap().value.len(), 100);
+            });
+            assert!((CALLS..=CALLS + MEMBERS_MAX).contains(&gets), "{gets} in {CALLS} GETs");
+        }
+        // The two values, and the list in the reply and in the result.
+        let many = allocations(|| assert_eq!(client.get_many(&["k", "k"]).unwrap().len(), 2));
+        assert!(many <= 4 * CALLS + MEMBERS_MAX, "{many} in {CALLS} GETs of two keys");
+    }
+
+    #[test]
+    fn a_pipeline_allocates_nothing() {
+        const DEPTH: u64 = 64;
+        let server = Server::start(&[]);
+        let client = connect(&server, 1);
+        for read_from in [ReadFrom::Leader, ReadFrom::RoundRobin] {
+            let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
+            let in_flight_max = usize::try_from(DEPTH).unwrap();
+            let mut pipeline = client.pipeline(PipelineOptions { in_flight_max, call }).unwrap();
+            let counted = allocations(|| {
+                for number in 0..DEPTH {
+                    let key = number.to_le_bytes();
+                    match number % 3 {
+                        0 => pipeline.set(&key, &[7; 100]),
+                        1 => pipeline.get(&(number - 1).to_le_bytes()),
+                        _ => pipeline.delete(&key),
+                    }
+                    .unwrap();
                 }
-                .unwrap();
-            }
-            while let Some((_, result)) = pipeline.next() {
-                let outcome = result.unwrap();
-                assert!(!matches!(outcome, Outcome::Value { value, .. } if value != [7; 100]));
-            }
-        });
-        assert!(counted <= MEMBERS_MAX, "{counted} in {} requests", CALLS * DEPTH);
+                while let Some((_, result)) = pipeline.next() {
+                    let outcome = result.unwrap();
+                    assert!(!matches!(outcome, Outcome::Value { value, .. } if value != [7; 100]));
+                }
+            });
+            assert!(counted <= MEMBERS_MAX, "{counted} in {} requests", CALLS * DEPTH);
+        }
     }
 }

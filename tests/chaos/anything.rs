@@ -107,55 +107,63 @@ fn happen(event: Event, trial: &mut Trial<'_>, nodes: &mut Nodes, rng: &mut StdR
     }
 }
 
-/// Two failed nodes and a partition may leave no majority, so requests must succeed only after all
-/// faults have healed.
-#[test]
-fn five_nodes_stay_linearizable_under_random_faults() {
-    let plan =
-        Plan { voters: 5, wires: Wires::Proxies, ..Plan::new("anything, to five nodes at once") };
-    plan.run(|trial| {
-        let seed = rand::random();
-        println!("the events are chosen by seed {seed}");
-        let mut rng = StdRng::seed_from_u64(seed);
-        let mut nodes = Nodes { running: (1..=5).collect(), paused: Vec::new(), dead: Vec::new() };
-        for _ in 0..EVENTS {
-            let event = *EVERYTHING.choose(&mut rng).expect("there are some");
-            println!("{event:?}");
-            happen(event, trial, &mut nodes, &mut rng);
-            trial.traffic.last(Duration::from_millis(rng.random_range(50..=600)));
-        }
-        trial.proxies().set_all(Fault::Clean);
-        nodes.paused.iter().for_each(|&node| trial.cluster.resume(node));
-        nodes.dead.iter().for_each(|&node| trial.cluster.start_node(node));
-        trial.traffic.writes(100);
-        trial.cluster.leader();
-    });
-}
+mod long {
+    use super::*;
 
-/// With R = 1, a partitioned leader serves stale reads by design. The checker must detect them.
-#[test]
-fn the_checker_detects_a_stale_read() {
-    let plan = Plan {
-        wires: Wires::Network,
-        arguments: &["--read-quorum", "1", "--election-timeout-ms", "600"],
-        ..Plan::new("stale reads on purpose, to be noticed")
-    };
-    let verdict = catch_unwind(|| {
+    /// Two failed nodes and a partition may leave no majority, so requests must succeed only after
+    /// all faults have healed.
+    #[test]
+    fn five_nodes_stay_linearizable_under_random_faults() {
+        let plan = Plan {
+            voters: 5,
+            wires: Wires::Proxies,
+            ..Plan::new("anything, to five nodes at once")
+        };
         plan.run(|trial| {
-            let old = trial.cluster.leader();
-            let others = trial.cluster.followers();
-            others.iter().for_each(|&other| trial.network().cut(old, other));
+            let seed = rand::random();
+            println!("the events are chosen by seed {seed}");
+            let mut rng = StdRng::seed_from_u64(seed);
+            let mut nodes =
+                Nodes { running: (1..=5).collect(), paused: Vec::new(), dead: Vec::new() };
+            for _ in 0..EVENTS {
+                let event = *EVERYTHING.choose(&mut rng).expect("there are some");
+                println!("{event:?}");
+                happen(event, trial, &mut nodes, &mut rng);
+                trial.traffic.last(Duration::from_millis(rng.random_range(50..=600)));
+            }
+            trial.proxies().set_all(Fault::Clean);
+            nodes.paused.iter().for_each(|&node| trial.cluster.resume(node));
+            nodes.dead.iter().for_each(|&node| trial.cluster.start_node(node));
             trial.traffic.writes(100);
-            trial.traffic.look(old);
-            trial.network().heal();
             trial.cluster.leader();
-        })
-    });
-    match verdict {
-        Ok(was_tested) => assert!(!was_tested, "the stale reads were not detected"),
-        Err(panic) => {
-            let words = panic.downcast_ref::<String>().expect("a verdict in words");
-            assert!(words.contains("is not linearizable"), "{words}");
+        });
+    }
+
+    /// With R = 1, a partitioned leader serves stale reads by design. The checker must detect them.
+    #[test]
+    fn the_checker_detects_a_stale_read() {
+        let plan = Plan {
+            wires: Wires::Network,
+            arguments: &["--read-quorum", "1", "--election-timeout-ms", "600"],
+            ..Plan::new("stale reads on purpose, to be noticed")
+        };
+        let verdict = catch_unwind(|| {
+            plan.run(|trial| {
+                let old = trial.cluster.leader();
+                let others = trial.cluster.followers();
+                others.iter().for_each(|&other| trial.network().cut(old, other));
+                trial.traffic.writes(100);
+                trial.traffic.look(old);
+                trial.network().heal();
+                trial.cluster.leader();
+            })
+        });
+        match verdict {
+            Ok(was_tested) => assert!(!was_tested, "the stale reads were not detected"),
+            Err(panic) => {
+                let words = panic.downcast_ref::<String>().expect("a verdict in words");
+                assert!(words.contains("is not linearizable"), "{words}");
+            }
         }
     }
 }

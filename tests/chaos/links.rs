@@ -44,40 +44,6 @@ fn corrupted_bytes_are_never_accepted() {
     });
 }
 
-/// A receiver that waited for the rest of such a frame would take all later frames for its body.
-#[test]
-fn a_corrupted_length_does_not_block_its_connection() {
-    plan("frames that claim 16 MiB more than they have").run(|trial| {
-        let (proxies, cluster) = (trial.proxies(), &trial.cluster);
-        let connect = |node| Resp::connect(cluster.address(node));
-        let recover = || {
-            proxies.set_all(Fault::Clean);
-            for node in cluster.running() {
-                until("each node takes a write", || {
-                    let mut client = connect(node);
-                    client.send(&["SET", "other", "1"]);
-                    client.try_next().filter(|reply| reply.starts_with("+OK"))
-                });
-            }
-        };
-
-        // A node sends its presence on each new connection.
-        let leader = cluster.leader();
-        proxies.set(leader, leader % 3 + 1, Fault::Lengthen { kind: kind::PRESENCE });
-        proxies.half_close_all();
-        until("a length is corrupted", || (proxies.corrupted() > 0).then_some(()));
-        recover();
-
-        let before = proxies.corrupted();
-        proxies.set_all(Fault::Lengthen { kind: kind::FORWARD });
-        until("a forwarded write is corrupted", || {
-            connect(cluster.followers()[0]).send(&["SET", "other", "2"]);
-            (proxies.corrupted() > before).then_some(())
-        });
-        recover();
-    });
-}
-
 #[test]
 fn half_closed_connections_are_opened_again() {
     plan("every connection closed by halves, again and again").run(|trial| {
@@ -125,4 +91,43 @@ fn a_slow_link_does_not_slow_other_nodes() {
         });
         trial.proxies().set_all(Fault::Clean);
     });
+}
+
+mod long {
+    use super::*;
+
+    /// A receiver that waited for the rest of such a frame would take all later frames for its
+    /// body.
+    #[test]
+    fn a_corrupted_length_does_not_block_its_connection() {
+        plan("frames that claim 16 MiB more than they have").run(|trial| {
+            let (proxies, cluster) = (trial.proxies(), &trial.cluster);
+            let connect = |node| Resp::connect(cluster.address(node));
+            let recover = || {
+                proxies.set_all(Fault::Clean);
+                for node in cluster.running() {
+                    until("each node takes a write", || {
+                        let mut client = connect(node);
+                        client.send(&["SET", "other", "1"]);
+                        client.try_next().filter(|reply| reply.starts_with("+OK"))
+                    });
+                }
+            };
+
+            // A node sends its presence on each new connection.
+            let leader = cluster.leader();
+            proxies.set(leader, leader % 3 + 1, Fault::Lengthen { kind: kind::PRESENCE });
+            proxies.half_close_all();
+            until("a length is corrupted", || (proxies.corrupted() > 0).then_some(()));
+            recover();
+
+            let before = proxies.corrupted();
+            proxies.set_all(Fault::Lengthen { kind: kind::FORWARD });
+            until("a forwarded write is corrupted", || {
+                connect(cluster.followers()[0]).send(&["SET", "other", "2"]);
+                (proxies.corrupted() > before).then_some(())
+            });
+            recover();
+        });
+    }
 }

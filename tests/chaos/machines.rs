@@ -21,14 +21,6 @@ use crate::support::{SetOnDrop, skipped, until};
 
 const GROUPS: u16 = 3;
 
-#[test]
-fn no_increment_is_lost_or_doubled_while_machines_change_and_fail() {
-    match Network::new(5) {
-        Ok(network) => network.hub().inside(|| count_during_changes(&network)),
-        Err(reason) => skipped("changes of machines", &reason),
-    }
-}
-
 fn count_during_changes(network: &Network) {
     let mut store = Store::start(network);
     // With their defaults, the other libraries can wait for a silent server without a timeout.
@@ -222,4 +214,16 @@ fn rows(list: &Json) -> impl Iterator<Item = &Json> {
 /// Yields the machines that have a group among their `voters` or `leaders`.
 fn having<'a>(list: &'a Json, role: &str, group: u16) -> impl Iterator<Item = &'a Json> {
     rows(list).filter(move |it| it[role].as_array().unwrap().contains(&group.into()))
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn no_increment_is_lost_or_doubled_while_machines_change_and_fail() {
+        match Network::new(5) {
+            Ok(network) => network.hub().inside(|| count_during_changes(&network)),
+            Err(reason) => skipped("changes of machines", &reason),
+        }
+    }
 }

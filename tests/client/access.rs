@@ -71,56 +71,6 @@ fn leader(client: &Client) -> usize {
     usize::from(leader.0)
 }
 
-#[test]
-fn a_tls_client_survives_a_failover() {
-    let access = Access::new();
-    let mut cluster = access.cluster();
-    let client = connect(&cluster, access.options());
-    client.set("before", "1").unwrap();
-    let mut watch = client.watch_from("", WatchFrom::AllKeys).unwrap();
-    let mut pipeline = client.pipeline(PipelineOptions::default()).unwrap();
-    let lock = client.lock("a lock").unwrap();
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let raises = SetOnDrop(&is_over);
-        for thread in 0..4 {
-            let (client, is_over) = (&client, &is_over);
-            scope.spawn(move || {
-                let key = format!("thread {thread}");
-                let mut count = 0;
-                while !is_over.load(Ordering::Relaxed) {
-                    count += 1;
-                    assert_eq!(client.incr(&key, 1).unwrap(), count);
-                }
-            });
-        }
-        for round in 0..3 {
-            let dead = leader(&client);
-            cluster.kill(dead);
-            let value = format!("{round} {}", "x".repeat(100_000));
-            let tickets: Vec<_> = (0..50)
-                .map(|key| pipeline.set(format!("p{key}").as_bytes(), value.as_bytes()).unwrap())
-                .collect();
-            for ticket in tickets {
-                assert!(matches!(pipeline.wait(ticket), Ok(Outcome::Set { .. })));
-            }
-            let ticket = pipeline.get(b"p7").unwrap();
-            let found = pipeline.wait(ticket).unwrap();
-            assert!(
-                matches!(found, Outcome::Value { value: found, .. } if found == value.as_bytes())
-            );
-            cluster.start_node(dead);
-        }
-        drop(raises);
-    });
-    client.set("after", "1").unwrap();
-    assert!(!lock.is_lost());
-    until("the last change is delivered", || match watch.wait(PATIENCE).unwrap() {
-        Some(WatchEvent::Set { key, .. }) => (key == b"after").then_some(()),
-        _ => None,
-    });
-}
-
 /// Each failure promptly prints one line with the remedy.
 #[test]
 fn a_rejected_client_gets_the_reason_immediately() {
@@ -160,52 +110,6 @@ fn succeeds(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{stderr}");
     String::from_utf8(output.stdout.clone()).unwrap()
-}
-
-#[test]
-fn every_command_connects_over_tls() {
-    let access = Access::new();
-    let cluster = access.cluster();
-    let servers = cluster.servers();
-    let run = |arguments: &[&str]| {
-        let output = access.command(&servers, arguments).run();
-        succeeds(&output)
-    };
-    leader(&connect(&cluster, access.options()));
-    assert_eq!(run(&["set", "k", "v"]), "OK\n");
-    assert_eq!(run(&["get", "k"]), "v\n");
-    assert_eq!(run(&["incr", "n"]), "1\n");
-    assert_eq!(run(&["expire", "n", "1h"]), "OK\n");
-    assert_eq!(run(&["ttl", "k"]), "none\n");
-    assert_eq!(run(&["list", ""]), "k\nn\n");
-    assert_eq!(run(&["delete", "n"]), "OK\n");
-    assert_eq!(run(&["member", "list"]).lines().count(), 4);
-    assert!(run(&["status"]).contains("leader"));
-    run(&["transfer"]);
-    run(&["snapshot"]);
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("backup");
-    run(&["backup", file.to_str().unwrap()]);
-    assert!(file.exists());
-    let lines = run(&["export", "-"]);
-    assert_eq!(lines, "{\"key\":\"k\",\"value\":\"v\"}\n");
-    let pairs = directory.path().join("pairs");
-    fs::write(&pairs, lines).unwrap();
-    run(&["import", pairs.to_str().unwrap()]);
-    // A child command inherits the connection settings.
-    let binary = kvorum().get_program().to_str().unwrap().to_owned();
-    assert_eq!(run(&["lock", "job", "--", &binary, "set", "--if-locked", "k", "w"]), "OK\n");
-    for protocol in ["binary", "text", "resp"] {
-        let bench = ["bench", "--servers", &servers, "--requests", "2000", "--protocol", protocol];
-        let report = run(&[&bench[..], &["--json", "--quiet", "--warmup-seconds", "0"]].concat());
-        let report: serde_json::Value = serde_json::from_str(&report).unwrap();
-        assert_eq!(report["errors"], 0, "{report}");
-    }
-    let mut prompt = access.command(&servers, &["cli"]);
-    let lines = directory.path().join("lines");
-    fs::write(&lines, "GET k\nPING\n").unwrap();
-    prompt.stdin(fs::File::open(&lines).unwrap());
-    assert_eq!(succeeds(&prompt.run()), "VALUE w\nPONG\n");
 }
 
 #[test]
@@ -260,4 +164,108 @@ fn a_server_can_require_a_client_certificate() {
         }
     });
     assert!(client.status(server.address()).is_ok());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_tls_client_survives_a_failover() {
+        let access = Access::new();
+        let mut cluster = access.cluster();
+        let client = connect(&cluster, access.options());
+        client.set("before", "1").unwrap();
+        let mut watch = client.watch_from("", WatchFrom::AllKeys).unwrap();
+        let mut pipeline = client.pipeline(PipelineOptions::default()).unwrap();
+        let lock = client.lock("a lock").unwrap();
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let raises = SetOnDrop(&is_over);
+            for thread in 0..4 {
+                let (client, is_over) = (&client, &is_over);
+                scope.spawn(move || {
+                    let key = format!("thread {thread}");
+                    let mut count = 0;
+                    while !is_over.load(Ordering::Relaxed) {
+                        count += 1;
+                        assert_eq!(client.incr(&key, 1).unwrap(), count);
+                    }
+                });
+            }
+            for round in 0..3 {
+                let dead = leader(&client);
+                cluster.kill(dead);
+                let value = format!("{round} {}", "x".repeat(100_000));
+                let tickets: Vec<_> = (0..50)
+                    .map(|key| {
+                        pipeline.set(format!("p{key}").as_bytes(), value.as_bytes()).unwrap()
+                    })
+                    .collect();
+                for ticket in tickets {
+                    assert!(matches!(pipeline.wait(ticket), Ok(Outcome::Set { .. })));
+                }
+                let ticket = pipeline.get(b"p7").unwrap();
+                let found = pipeline.wait(ticket).unwrap();
+                assert!(
+                    matches!(found, Outcome::Value { value: it, .. } if it == value.as_bytes())
+                );
+                cluster.start_node(dead);
+            }
+            drop(raises);
+        });
+        client.set("after", "1").unwrap();
+        assert!(!lock.is_lost());
+        until("the last change is delivered", || match watch.wait(PATIENCE).unwrap() {
+            Some(WatchEvent::Set { key, .. }) => (key == b"after").then_some(()),
+            _ => None,
+        });
+    }
+
+    #[test]
+    fn every_command_connects_over_tls() {
+        let access = Access::new();
+        let cluster = access.cluster();
+        let servers = cluster.servers();
+        let run = |arguments: &[&str]| {
+            let output = access.command(&servers, arguments).run();
+            succeeds(&output)
+        };
+        leader(&connect(&cluster, access.options()));
+        assert_eq!(run(&["set", "k", "v"]), "OK\n");
+        assert_eq!(run(&["get", "k"]), "v\n");
+        assert_eq!(run(&["incr", "n"]), "1\n");
+        assert_eq!(run(&["expire", "n", "1h"]), "OK\n");
+        assert_eq!(run(&["ttl", "k"]), "none\n");
+        assert_eq!(run(&["list", ""]), "k\nn\n");
+        assert_eq!(run(&["delete", "n"]), "OK\n");
+        assert_eq!(run(&["member", "list"]).lines().count(), 4);
+        assert!(run(&["status"]).contains("leader"));
+        run(&["transfer"]);
+        run(&["snapshot"]);
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
+        run(&["backup", file.to_str().unwrap()]);
+        assert!(file.exists());
+        let lines = run(&["export", "-"]);
+        assert_eq!(lines, "{\"key\":\"k\",\"value\":\"v\"}\n");
+        let pairs = directory.path().join("pairs");
+        fs::write(&pairs, lines).unwrap();
+        run(&["import", pairs.to_str().unwrap()]);
+        // A child command inherits the connection settings.
+        let binary = kvorum().get_program().to_str().unwrap().to_owned();
+        assert_eq!(run(&["lock", "job", "--", &binary, "set", "--if-locked", "k", "w"]), "OK\n");
+        for protocol in ["binary", "text", "resp"] {
+            let bench =
+                ["bench", "--servers", &servers, "--requests", "2000", "--protocol", protocol];
+            let report =
+                run(&[&bench[..], &["--json", "--quiet", "--warmup-seconds", "0"]].concat());
+            let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+            assert_eq!(report["errors"], 0, "{report}");
+        }
+        let mut prompt = access.command(&servers, &["cli"]);
+        let lines = directory.path().join("lines");
+        fs::write(&lines, "GET k\nPING\n").unwrap();
+        prompt.stdin(fs::File::open(&lines).unwrap());
+        assert_eq!(succeeds(&prompt.run()), "VALUE w\nPONG\n");
+    }
 }

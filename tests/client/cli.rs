@@ -311,19 +311,6 @@ fn set_reads_a_value_from_standard_input() {
 }
 
 #[test]
-fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
-    let mut first = Server::start(&[]);
-    assert_eq!(first.text().ask("SET k v"), "OK");
-    assert_eq!(first.terminate().code, Some(0));
-    // The spare segment was allocated for the old limit.
-    let server = Server::start_in(first.data(), &["--value-bytes-max", "64mb"]);
-    let set = kvorum()
-        .args(["set", "--servers", server.address(), "--timeout-ms", "30000", "blob", "-"])
-        .run_with_input(vec![b'v'; 30 << 20]);
-    assert_eq!(set.status.code(), Some(0));
-}
-
-#[test]
 fn a_dead_server_in_the_list_is_skipped() {
     let server = Server::start(&[]);
     let dead = free_address();
@@ -573,4 +560,21 @@ fn wal_commands_reject_a_path_without_a_log() {
     refuses(&run(&["wal", "verify", "/does/not/exist"]), 1, "/does/not/exist");
     refuses(&run(&["wal", "mend", text(empty.path())]), 2, "mend");
     refuses(&run(&["wal", "dump"]), 2, "<DIRECTORY>");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
+        let mut first = Server::start(&[]);
+        assert_eq!(first.text().ask("SET k v"), "OK");
+        assert_eq!(first.terminate().code, Some(0));
+        // The spare segment was allocated for the old limit.
+        let server = Server::start_in(first.data(), &["--value-bytes-max", "64mb"]);
+        let set = kvorum()
+            .args(["set", "--servers", server.address(), "--timeout-ms", "30000", "blob", "-"])
+            .run_with_input(vec![b'v'; 30 << 20]);
+        assert_eq!(set.status.code(), Some(0));
+    }
 }

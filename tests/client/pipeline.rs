@@ -77,41 +77,6 @@ fn replies_can_be_collected_in_any_order() {
     assert_eq!((pipeline.in_flight(), pipeline.ready()), (0, 0));
 }
 
-/// A duplicate DELETE would report a missing key, and a lost one would get no reply.
-#[test]
-fn writes_in_flight_apply_exactly_once_across_a_failover() {
-    let mut cluster = Cluster::start(3);
-    let mut pipeline = pipeline(&cluster.servers(), patient(), 8192);
-    fill(&mut pipeline, WRITES, b"value");
-    for number in 0..WRITES / 2 {
-        pipeline.delete(&key(number)).unwrap();
-    }
-    let leader = cluster.leader();
-    let mut versions = HashSet::new();
-    let mut answers = 0;
-    while let Some((_, result)) = pipeline.next() {
-        let Ok(Outcome::Deleted { version, count: 1 }) = result else { panic!("{result:?}") };
-        assert!(versions.insert(version), "each is an entry of its own");
-        answers += 1;
-        if answers == WRITES / 10 {
-            // Queueing reads no replies, so these are in flight when the leader dies.
-            for number in WRITES / 2..WRITES {
-                pipeline.delete(&key(number)).unwrap();
-            }
-            pipeline.flush();
-            assert!(pipeline.in_flight() >= (WRITES / 2) as usize);
-            cluster.kill(leader);
-        }
-    }
-    assert_eq!(answers, WRITES);
-    for number in 0..WRITES {
-        pipeline.get(&key(number)).unwrap();
-    }
-    while let Some((_, result)) = pipeline.next() {
-        assert_eq!(result, Ok(Outcome::Absent));
-    }
-}
-
 /// The leader keeps its connections open, so only a timeout detects the failure.
 #[test]
 fn the_pipeline_abandons_a_hanging_leader() {
@@ -150,24 +115,6 @@ fn writes_of_one_key_keep_their_order_across_a_change_of_leaders() {
     let last = pipeline.get(b"k").unwrap();
     let Outcome::Value { value, .. } = pipeline.wait(last).unwrap() else { panic!("no value") };
     assert_eq!(value, key(WRITES - 1));
-}
-
-#[test]
-fn a_client_that_reads_late_gets_all_replies() {
-    const KEYS: u32 = 2000;
-    let server = Server::start(&[]);
-    let mut pipeline = pipeline(server.address(), patient(), KEYS as usize);
-    let value = vec![b'v'; 30_000];
-    fill(&mut pipeline, KEYS, &value);
-    // More than the buffers of the sockets hold.
-    let tickets: Vec<Ticket> =
-        (0..KEYS).map(|number| pipeline.get(&key(number)).unwrap()).collect();
-    pipeline.flush();
-    server.wait_for_status("applied", |applied| applied >= u64::from(KEYS));
-    for ticket in tickets {
-        let outcome = pipeline.wait(ticket).unwrap();
-        assert!(matches!(outcome, Outcome::Value { value: read, .. } if read == value));
-    }
 }
 
 #[test]
@@ -334,21 +281,78 @@ fn a_value_over_the_limit_of_the_server_fails_alone() {
     }
 }
 
-#[test]
-fn replicas_provide_read_your_writes() {
-    let cluster = Cluster::start(3);
-    let options = Options { read_from: ReadFrom::RoundRobin, ..patient() };
-    let call = CallOptions { read_quorum: Some(Quorum::Count(1)), ..CallOptions::default() };
-    let options_of_it = PipelineOptions { call, ..PipelineOptions::default() };
-    let servers = cluster.servers();
-    let mut pipeline = Pipeline::connect(servers.split(','), &options, options_of_it).unwrap();
-    for number in 0..100 {
-        let write = pipeline.set(b"k", &key(number)).unwrap();
-        let version = version(pipeline.wait(write).unwrap());
-        let reads = [(); 3].map(|()| pipeline.get_at_least(b"k", version).unwrap());
-        for read in reads {
-            let value = key(number);
-            assert_eq!(pipeline.wait(read), Ok(Outcome::Value { version, value: &value }));
+mod slow {
+    use super::*;
+
+    /// A duplicate DELETE would report a missing key, and a lost one would get no reply.
+    #[test]
+    fn writes_in_flight_apply_exactly_once_across_a_failover() {
+        let mut cluster = Cluster::start(3);
+        let mut pipeline = pipeline(&cluster.servers(), patient(), 8192);
+        fill(&mut pipeline, WRITES, b"value");
+        for number in 0..WRITES / 2 {
+            pipeline.delete(&key(number)).unwrap();
+        }
+        let leader = cluster.leader();
+        let mut versions = HashSet::new();
+        let mut answers = 0;
+        while let Some((_, result)) = pipeline.next() {
+            let Ok(Outcome::Deleted { version, count: 1 }) = result else { panic!("{result:?}") };
+            assert!(versions.insert(version), "each is an entry of its own");
+            answers += 1;
+            if answers == WRITES / 10 {
+                // Queueing reads no replies, so these are in flight when the leader dies.
+                for number in WRITES / 2..WRITES {
+                    pipeline.delete(&key(number)).unwrap();
+                }
+                pipeline.flush();
+                assert!(pipeline.in_flight() >= (WRITES / 2) as usize);
+                cluster.kill(leader);
+            }
+        }
+        assert_eq!(answers, WRITES);
+        for number in 0..WRITES {
+            pipeline.get(&key(number)).unwrap();
+        }
+        while let Some((_, result)) = pipeline.next() {
+            assert_eq!(result, Ok(Outcome::Absent));
+        }
+    }
+
+    #[test]
+    fn a_client_that_reads_late_gets_all_replies() {
+        const KEYS: u32 = 2000;
+        let server = Server::start(&[]);
+        let mut pipeline = pipeline(server.address(), patient(), KEYS as usize);
+        let value = vec![b'v'; 30_000];
+        fill(&mut pipeline, KEYS, &value);
+        // More than the buffers of the sockets hold.
+        let tickets: Vec<Ticket> =
+            (0..KEYS).map(|number| pipeline.get(&key(number)).unwrap()).collect();
+        pipeline.flush();
+        server.wait_for_status("applied", |applied| applied >= u64::from(KEYS));
+        for ticket in tickets {
+            let outcome = pipeline.wait(ticket).unwrap();
+            assert!(matches!(outcome, Outcome::Value { value: read, .. } if read == value));
+        }
+    }
+
+    #[test]
+    fn replicas_provide_read_your_writes() {
+        let cluster = Cluster::start(3);
+        let options = Options { read_from: ReadFrom::RoundRobin, ..patient() };
+        let call = CallOptions { read_quorum: Some(Quorum::Count(1)), ..CallOptions::default() };
+        let options_of_it = PipelineOptions { call, ..PipelineOptions::default() };
+        let servers = cluster.servers();
+        let mut pipeline = Pipeline::connect(servers.split(','), &options, options_of_it).unwrap();
+        for number in 0..100 {
+            let write = pipeline.set(b"k", &key(number)).unwrap();
+            let version = version(pipeline.wait(write).unwrap());
+            let reads = [(); 3].map(|()| pipeline.get_at_least(b"k", version).unwrap());
+            for read in reads {
+                let value = key(number);
+                assert_eq!(pipeline.wait(read), Ok(Outcome::Value { version, value: &value }));
+            }
         }
     }
 }

@@ -123,19 +123,6 @@ fn a_lagging_learner_resolves_the_last_id_after_it_has_caught_up() {
 }
 
 #[test]
-fn no_client_hangs_on_a_node_that_has_lost_its_cluster() {
-    let arguments = [FORWARD, ["--quorum-timeout-ms", "1500"]].concat();
-    let mut cluster = Cluster::start_with(2, 2, &arguments);
-    let mut reader = block_on(cluster.address(3), &XREAD);
-    let mut worker = block_on(cluster.address(4), &["BLPOP", "k", "0"]);
-    [1, 2].into_iter().for_each(|id| cluster.kill(id));
-    assert_eq!([reader.try_next(), worker.try_next()], [None, None]);
-    let mut late = Resp::connect(cluster.address(4));
-    late.send(&["BLPOP", "k", "0.1"]);
-    assert_eq!(late.try_next(), None);
-}
-
-#[test]
 fn a_claim_and_a_batch_wait_at_a_learner_across_a_change_of_leader() {
     let cluster = Cluster::start_with(3, 1, &FORWARD);
     add_entry(&cluster, "1-1");
@@ -195,31 +182,50 @@ fn a_pop_at_a_lagging_learner_finds_an_element_that_was_pushed_before() {
     assert_eq!(worker.next(), "*2 $1 k $1 a ");
 }
 
-#[test]
-fn forwarding_workers_on_three_nodes_get_every_job_once_while_leaders_change() {
-    const JOBS: usize = 300;
-    let mut cluster = Cluster::start_with(3, 3, &FORWARD);
-    let work = |(id, timeout)| {
-        let mut worker = Resp::connect(cluster.address(id));
-        thread::spawn(move || {
-            let pop = || worker.ask(&["BLPOP", "k", "stop", timeout]).remove(0);
-            let replies = std::iter::repeat_with(pop).take_while(|reply| !reply.contains("stop"));
-            replies.filter(|reply| reply != "*-1 ").collect::<Vec<_>>()
-        })
-    };
-    let workers = [(4, "0"), (5, "0"), (5, "0.001"), (6, "0.001")].map(work);
-    let mut producer = Resp::connect(cluster.address(4));
-    for number in 0..JOBS {
-        producer.send(&["RPUSH", "k", &format!("{number:03}")]);
-        match number {
-            100 => transfer(&cluster),
-            200 => cluster.kill(cluster.leader()),
-            _ => {}
-        }
-        assert!(producer.next().starts_with(':'));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn no_client_hangs_on_a_node_that_has_lost_its_cluster() {
+        let arguments = [FORWARD, ["--quorum-timeout-ms", "1500"]].concat();
+        let mut cluster = Cluster::start_with(2, 2, &arguments);
+        let mut reader = block_on(cluster.address(3), &XREAD);
+        let mut worker = block_on(cluster.address(4), &["BLPOP", "k", "0"]);
+        [1, 2].into_iter().for_each(|id| cluster.kill(id));
+        assert_eq!([reader.try_next(), worker.try_next()], [None, None]);
+        let mut late = Resp::connect(cluster.address(4));
+        late.send(&["BLPOP", "k", "0.1"]);
+        assert_eq!(late.try_next(), None);
     }
-    producer.ask(&["RPUSH", "stop", "1", "2", "3", "4"]);
-    let mut replies: Vec<String> = workers.into_iter().flat_map(|it| it.join().unwrap()).collect();
-    replies.sort();
-    assert_eq!(replies, (0..JOBS).map(|it| format!("*2 $1 k $3 {it:03} ")).collect::<Vec<_>>());
+
+    #[test]
+    fn forwarding_workers_on_three_nodes_get_every_job_once_while_leaders_change() {
+        const JOBS: usize = 300;
+        let mut cluster = Cluster::start_with(3, 3, &FORWARD);
+        let work = |(id, timeout)| {
+            let mut worker = Resp::connect(cluster.address(id));
+            thread::spawn(move || {
+                let pop = || worker.ask(&["BLPOP", "k", "stop", timeout]).remove(0);
+                let replies =
+                    std::iter::repeat_with(pop).take_while(|reply| !reply.contains("stop"));
+                replies.filter(|reply| reply != "*-1 ").collect::<Vec<_>>()
+            })
+        };
+        let workers = [(4, "0"), (5, "0"), (5, "0.001"), (6, "0.001")].map(work);
+        let mut producer = Resp::connect(cluster.address(4));
+        for number in 0..JOBS {
+            producer.send(&["RPUSH", "k", &format!("{number:03}")]);
+            match number {
+                100 => transfer(&cluster),
+                200 => cluster.kill(cluster.leader()),
+                _ => {}
+            }
+            assert!(producer.next().starts_with(':'));
+        }
+        producer.ask(&["RPUSH", "stop", "1", "2", "3", "4"]);
+        let mut replies: Vec<String> =
+            workers.into_iter().flat_map(|it| it.join().unwrap()).collect();
+        replies.sort();
+        assert_eq!(replies, (0..JOBS).map(|it| format!("*2 $1 k $3 {it:03} ")).collect::<Vec<_>>());
+    }
 }

@@ -213,81 +213,6 @@ fn wait_counts_the_replicas_that_have_the_last_write() {
 }
 
 #[test]
-fn leadership_is_transferred_to_the_target() {
-    let mut cluster = Cluster::start_with(3, 1, &[]);
-    let leader = cluster.leader();
-    let to = cluster.followers()[0];
-    let output = run(&cluster, &["transfer", "--to", &to.to_string()]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let line = String::from_utf8(output.stdout).unwrap();
-    assert!(line.starts_with(&format!("node {to} leads in term ")), "{line}");
-    assert_eq!(cluster.leader(), to);
-    for id in ["4", "9"] {
-        let output = run(&cluster, &["transfer", "--to", id]);
-        assert_eq!(output.status.code(), Some(2), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("BAD_REQUEST"), "{output:?}");
-    }
-    // Without a target, the most up-to-date follower is chosen.
-    assert_eq!(run(&cluster, &["transfer"]).status.code(), Some(0));
-    assert_ne!(cluster.leader(), to);
-    assert_eq!(cluster.text(cluster.leader()).ask(&format!("TRANSFER {leader}")), "OK");
-    until("it has moved", || (cluster.leader() == leader).then_some(()));
-    // A transfer to a dead voter times out at first, and is refused once the failure is detected.
-    cluster.kill(to);
-    let transfer = Request::Transfer { to: Some(NodeId(u16::try_from(to).unwrap())) };
-    let start = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
-    let is_silent = |reply: &Reply| match reply {
-        Reply::Error { code, message } => {
-            *code == ErrorCode::Busy && message.contains("the target voter is unreachable")
-        }
-        _ => false,
-    };
-    assert!(start == Reply::Ok || is_silent(&start), "{start:?}");
-    assert_eq!(cluster.text(leader).ask("SET k v"), "OK");
-    let output = run(&cluster, &["transfer", "--to", &to.to_string(), "--timeout-ms", "1500"]);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let words = String::from_utf8(output.stderr).unwrap();
-    let timed_out = format!("the leadership transfer timed out: node {leader} leads in term ");
-    assert!(
-        words.contains(&timed_out) || words.contains("the target voter is unreachable"),
-        "{words}"
-    );
-    until("the leader has noticed", || {
-        let reply = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
-        is_silent(&reply).then_some(())
-    });
-    assert_eq!(cluster.leader(), leader);
-}
-
-#[test]
-fn the_commands_find_the_leader_past_dead_nodes_and_through_elections() {
-    let mut cluster = Cluster::start(3);
-    prints(&run(&cluster, &["set", "k", "1"]), "OK\n");
-    for round in 2..5 {
-        let leader = cluster.leader();
-        cluster.kill(leader);
-        // At once: there may be no leader yet, or its followers may still name the dead one.
-        prints(&run(&cluster, &["set", "k", &round.to_string()]), "OK\n");
-        prints(&run(&cluster, &["get", "k"]), &format!("{round}\n"));
-        cluster.start_node(leader);
-    }
-    let follower = cluster.followers()[0];
-    let only = cluster.address(follower).to_owned();
-    let output = kvorum().args(["delete", "k", "--servers", &only]).run();
-    prints(&output, "OK\n");
-    // Without a quorum, the command fails with an accurate error.
-    let left = cluster.leader();
-    for id in cluster.followers() {
-        cluster.kill(id);
-    }
-    until("there is no leader", || (cluster.node(left).status("leader") == "none").then_some(()));
-    let output = run(&cluster, &["set", "k", "never", "--timeout-ms", "500"]);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let stderr = String::from_utf8(output.stderr).unwrap();
-    assert!(stderr.starts_with("kvorum: NO_LEADER ") && stderr.contains("not applied"), "{stderr}");
-}
-
-#[test]
 fn status_shows_the_members_and_marks_unreachable_ones() {
     let mut cluster = Cluster::start_with(3, 1, &["--write-quorum", "1", "--fsync", "10"]);
     let leader = cluster.leader();
@@ -316,4 +241,89 @@ fn status_shows_the_members_and_marks_unreachable_ones() {
     assert!(info.iter().any(|line| line == "role:master"), "{info:?}");
     let log = cluster.terminate(leader).stderr;
     assert!(log.contains("relaxed: w=1") && log.contains("relaxed: fsync=10"), "{log}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn leadership_is_transferred_to_the_target() {
+        let mut cluster = Cluster::start_with(3, 1, &[]);
+        let leader = cluster.leader();
+        let to = cluster.followers()[0];
+        let output = run(&cluster, &["transfer", "--to", &to.to_string()]);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        let line = String::from_utf8(output.stdout).unwrap();
+        assert!(line.starts_with(&format!("node {to} leads in term ")), "{line}");
+        assert_eq!(cluster.leader(), to);
+        for id in ["4", "9"] {
+            let output = run(&cluster, &["transfer", "--to", id]);
+            assert_eq!(output.status.code(), Some(2), "{output:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains("BAD_REQUEST"), "{output:?}");
+        }
+        // Without a target, the most up-to-date follower is chosen.
+        assert_eq!(run(&cluster, &["transfer"]).status.code(), Some(0));
+        assert_ne!(cluster.leader(), to);
+        assert_eq!(cluster.text(cluster.leader()).ask(&format!("TRANSFER {leader}")), "OK");
+        until("it has moved", || (cluster.leader() == leader).then_some(()));
+        // A transfer to a dead voter times out at first, and is refused once the failure is
+        // detected.
+        cluster.kill(to);
+        let transfer = Request::Transfer { to: Some(NodeId(u16::try_from(to).unwrap())) };
+        let start = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
+        let is_silent = |reply: &Reply| match reply {
+            Reply::Error { code, message } => {
+                *code == ErrorCode::Busy && message.contains("the target voter is unreachable")
+            }
+            _ => false,
+        };
+        assert!(start == Reply::Ok || is_silent(&start), "{start:?}");
+        assert_eq!(cluster.text(leader).ask("SET k v"), "OK");
+        let output = run(&cluster, &["transfer", "--to", &to.to_string(), "--timeout-ms", "1500"]);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let words = String::from_utf8(output.stderr).unwrap();
+        let timed_out = format!("the leadership transfer timed out: node {leader} leads in term ");
+        assert!(
+            words.contains(&timed_out) || words.contains("the target voter is unreachable"),
+            "{words}"
+        );
+        until("the leader has noticed", || {
+            let reply = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
+            is_silent(&reply).then_some(())
+        });
+        assert_eq!(cluster.leader(), leader);
+    }
+
+    #[test]
+    fn the_commands_find_the_leader_past_dead_nodes_and_through_elections() {
+        let mut cluster = Cluster::start(3);
+        prints(&run(&cluster, &["set", "k", "1"]), "OK\n");
+        for round in 2..5 {
+            let leader = cluster.leader();
+            cluster.kill(leader);
+            // At once: there may be no leader yet, or its followers may still name the dead one.
+            prints(&run(&cluster, &["set", "k", &round.to_string()]), "OK\n");
+            prints(&run(&cluster, &["get", "k"]), &format!("{round}\n"));
+            cluster.start_node(leader);
+        }
+        let follower = cluster.followers()[0];
+        let only = cluster.address(follower).to_owned();
+        let output = kvorum().args(["delete", "k", "--servers", &only]).run();
+        prints(&output, "OK\n");
+        // Without a quorum, the command fails with an accurate error.
+        let left = cluster.leader();
+        for id in cluster.followers() {
+            cluster.kill(id);
+        }
+        until("there is no leader", || {
+            (cluster.node(left).status("leader") == "none").then_some(())
+        });
+        let output = run(&cluster, &["set", "k", "never", "--timeout-ms", "500"]);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            stderr.starts_with("kvorum: NO_LEADER ") && stderr.contains("not applied"),
+            "{stderr}"
+        );
+    }
 }

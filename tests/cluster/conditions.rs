@@ -373,17 +373,6 @@ impl Waiting {
     }
 }
 
-#[test]
-fn a_node_that_is_cut_off_sends_its_clients_away() {
-    let (ward, relays) = with_relays();
-    let waiting = Waiting::start(&ward);
-    relays[0].cut();
-    waiting.check_end();
-    ward.check_handover(Condition::NoLeader);
-    relays[0].heal();
-    ward.check_end(Condition::NoLeader);
-}
-
 /// Starts nodes with a relay in front of each peer port.
 fn with_relays() -> (Ward, Vec<Relay>) {
     let mut ward = Ward::prepare(&[], &[]);
@@ -707,22 +696,6 @@ fn no_leader(condition: Condition) {
     ward.check_end(condition);
 }
 
-#[test]
-fn an_empty_cluster_serves_while_machines_adopt_it() {
-    let mut machines = Machines::prepare(3, "");
-    let start = |id| Process::start(kvorum().args(machines.arguments(id, "")));
-    let mut nodes = [1, 2, 3].map(start);
-    nodes.iter_mut().for_each(|node| _ = node.stdout.wait_for("kvorum ready"));
-    let serves = |address: String| {
-        let read = || ask(&mut Resp::connect(&address), "EXISTS key");
-        until("the node serves", || (read() == ":0").then_some(()));
-    };
-    serves(machines.address(1, 1));
-    nodes[0].kill();
-    machines.run_machine(1, "--groups 1");
-    serves(machines.address(1, 1));
-}
-
 fn not_formed(condition: Condition) {
     let mut machines = Machines::prepare(3, "--groups 1 --quorum-timeout-ms 1000");
     let (http, memcached) = (free_address(), free_address());
@@ -752,4 +725,35 @@ fn not_formed(condition: Condition) {
     machines.run_machine(3, "");
     machines.settle();
     until("a write succeeds", || (ask_at(&machines, 1, "SET key 2") == "+OK").then_some(()));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_cut_off_sends_its_clients_away() {
+        let (ward, relays) = with_relays();
+        let waiting = Waiting::start(&ward);
+        relays[0].cut();
+        waiting.check_end();
+        ward.check_handover(Condition::NoLeader);
+        relays[0].heal();
+        ward.check_end(Condition::NoLeader);
+    }
+
+    #[test]
+    fn an_empty_cluster_serves_while_machines_adopt_it() {
+        let mut machines = Machines::prepare(3, "");
+        let start = |id| Process::start(kvorum().args(machines.arguments(id, "")));
+        let mut nodes = [1, 2, 3].map(start);
+        nodes.iter_mut().for_each(|node| _ = node.stdout.wait_for("kvorum ready"));
+        let serves = |address: String| {
+            let read = || ask(&mut Resp::connect(&address), "EXISTS key");
+            until("the node serves", || (read() == ":0").then_some(()));
+        };
+        serves(machines.address(1, 1));
+        nodes[0].kill();
+        machines.run_machine(1, "--groups 1");
+        serves(machines.address(1, 1));
+    }
 }

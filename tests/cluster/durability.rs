@@ -203,48 +203,6 @@ fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
 }
 
 #[test]
-fn power_failures_of_real_file_systems_lose_only_what_the_level_allows() {
-    if !disk::is_allowed() {
-        return;
-    }
-    for (fsync, level, safe_cuts) in [("replicated", "replicated", 2), ("never", "relaxed", 1)] {
-        let disks = [(); 3].map(|()| StallingDisk::with_journal(256));
-        let mut cluster = Cluster::prepare(3, 0, &["--fsync", fsync]);
-        for (id, disk) in (1..).zip(&disks) {
-            cluster.keep_data_in(id, disk.disk.path().join("data"));
-            cluster.start_node(id);
-        }
-        for cuts in 1..=3 {
-            await_level(&cluster, level);
-            let (leader, mut ids) = (cluster.leader(), cluster.followers());
-            ids.insert(0, leader);
-            ids.truncate(cuts);
-            // A retry after an election adds no second member.
-            let add = |member: usize| run(&cluster, leader, &format!("SADD set{cuts} {member}"));
-            (0..50).for_each(|member| _ = add(member));
-            until("a sync", || {
-                let lines = [&format!("INCR syncs{cuts}"), "WAITAOF 1 1 0"];
-                let replies = Resp::connect(cluster.address(leader)).pipeline(&lines);
-                replies[1].starts_with("*2 :1 ").then_some(())
-            });
-            (50..100).for_each(|member| _ = add(member));
-            let issued = cluster.node(leader).status_number("applied");
-
-            ids.iter().for_each(|id| cluster.pause(*id));
-            for id in &ids {
-                disks[id - 1].cut_power(|| cluster.kill(*id));
-            }
-            ids.iter().for_each(|id| cluster.start_node(*id));
-            let counts = [1, 2, 3].map(|id| run(&cluster, id, &format!("SCARD set{cuts}")));
-            assert!(counts.iter().all(|count| *count == counts[0]), "{counts:?}");
-            let kept: usize = counts[0][1..].parse().unwrap();
-            assert!(kept >= if cuts <= safe_cuts { 100 } else { 50 }, "{fsync}, {cuts}: {kept}");
-            assert!(cluster.node(leader).status_number("applied") > issued);
-        }
-    }
-}
-
-#[test]
 fn a_rebuild_ends_the_wait_for_a_lost_voter() {
     let mut cluster = start_unsynced();
     (1..=3).for_each(|id| cluster.kill(id));
@@ -297,4 +255,55 @@ fn a_learner_counts_for_wait_only_once_the_voters_have_synced() {
     assert_eq!(client.pipeline(&["SET key 1", "WAIT 1 0"]), ["+OK ", ":1 "]);
     assert!(cluster.node(1).status_number("synced") > last);
     delay.detach();
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn power_failures_of_real_file_systems_lose_only_what_the_level_allows() {
+        if !disk::is_allowed() {
+            return;
+        }
+        for (fsync, level, safe_cuts) in [("replicated", "replicated", 2), ("never", "relaxed", 1)]
+        {
+            let disks = [(); 3].map(|()| StallingDisk::with_journal(256));
+            let mut cluster = Cluster::prepare(3, 0, &["--fsync", fsync]);
+            for (id, disk) in (1..).zip(&disks) {
+                cluster.keep_data_in(id, disk.disk.path().join("data"));
+                cluster.start_node(id);
+            }
+            for cuts in 1..=3 {
+                await_level(&cluster, level);
+                let (leader, mut ids) = (cluster.leader(), cluster.followers());
+                ids.insert(0, leader);
+                ids.truncate(cuts);
+                // A retry after an election adds no second member.
+                let add =
+                    |member: usize| run(&cluster, leader, &format!("SADD set{cuts} {member}"));
+                (0..50).for_each(|member| _ = add(member));
+                until("a sync", || {
+                    let lines = [&format!("INCR syncs{cuts}"), "WAITAOF 1 1 0"];
+                    let replies = Resp::connect(cluster.address(leader)).pipeline(&lines);
+                    replies[1].starts_with("*2 :1 ").then_some(())
+                });
+                (50..100).for_each(|member| _ = add(member));
+                let issued = cluster.node(leader).status_number("applied");
+
+                ids.iter().for_each(|id| cluster.pause(*id));
+                for id in &ids {
+                    disks[id - 1].cut_power(|| cluster.kill(*id));
+                }
+                ids.iter().for_each(|id| cluster.start_node(*id));
+                let counts = [1, 2, 3].map(|id| run(&cluster, id, &format!("SCARD set{cuts}")));
+                assert!(counts.iter().all(|count| *count == counts[0]), "{counts:?}");
+                let kept: usize = counts[0][1..].parse().unwrap();
+                assert!(
+                    kept >= if cuts <= safe_cuts { 100 } else { 50 },
+                    "{fsync}, {cuts}: {kept}"
+                );
+                assert!(cluster.node(leader).status_number("applied") > issued);
+            }
+        }
+    }
 }

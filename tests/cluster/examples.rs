@@ -25,32 +25,36 @@ fn run(name: &str) {
     assert_eq!(complaint, "");
 }
 
-#[test]
-fn session_cache_runs() {
-    run("session_cache");
-}
+mod long {
+    use super::*;
 
-#[test]
-fn configuration_runs() {
-    run("configuration");
-}
+    #[test]
+    fn session_cache_runs() {
+        run("session_cache");
+    }
 
-#[test]
-fn service_registry_runs() {
-    run("service_registry");
-}
+    #[test]
+    fn configuration_runs() {
+        run("configuration");
+    }
 
-#[test]
-fn cron_lock_runs() {
-    run("cron_lock");
-}
+    #[test]
+    fn service_registry_runs() {
+        run("service_registry");
+    }
 
-#[test]
-fn job_queue_runs() {
-    run("job_queue");
-}
+    #[test]
+    fn cron_lock_runs() {
+        run("cron_lock");
+    }
 
-#[test]
-fn feature_flags_runs() {
-    run("feature_flags");
+    #[test]
+    fn job_queue_runs() {
+        run("job_queue");
+    }
+
+    #[test]
+    fn feature_flags_runs() {
+        run("feature_flags");
+    }
 }

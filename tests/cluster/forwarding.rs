@@ -21,46 +21,6 @@ fn ask(client: &mut Resp, lines: &[&str]) -> String {
 }
 
 #[test]
-fn every_kind_of_write_works_through_a_follower_and_a_learner() {
-    let cluster = Cluster::start_with(3, 1, PATIENT);
-    for id in [cluster.followers()[0], 4] {
-        let (mut client, mut other) = (connect(&cluster, id), connect(&cluster, cluster.leader()));
-        let pipeline =
-            ["FLUSHALL", "GET k", "SET k 1", "GET k", "INCR k", "GET k", "DEL k", "GET k"];
-        assert_eq!(ask(&mut client, &pipeline), "+OK $-1 +OK $1 1 :2 $1 2 :1 $-1");
-        let local = ["READONLY", "SET k 5", "GET k", "SET k 6", "READWRITE"];
-        assert_eq!(ask(&mut client, &local), "+OK +OK $1 5 +OK +OK");
-        let transaction = ["MULTI", "INCR k", "EXEC"];
-        assert_eq!(ask(&mut client, &["SET k 7", "WATCH k"]), "+OK +OK");
-        assert_eq!(ask(&mut client, &transaction), "+OK +QUEUED *1 :8");
-        assert_eq!(ask(&mut client, &["WATCH k"]), "+OK");
-        assert_eq!(ask(&mut other, &["SET k 20"]), "+OK");
-        assert_eq!(ask(&mut client, &transaction), "+OK +QUEUED *-1");
-        assert_eq!(ask(&mut client, &["SET k 1", "WAIT 3 0", "WAITAOF 1 3 0"]), "+OK :3 *2 :1 :3");
-        let script = "redis.call('SET',KEYS[1],'x');return(string.rep('y',20*2^20))";
-        let reply = ask(&mut client, &[&format!("EVAL {script} 1 k"), "GET k"]);
-        assert!(reply == format!("$20971520 {} $1 x", "y".repeat(20 << 20)));
-        let large = "z".repeat(3 << 20);
-        assert_eq!(ask(&mut client, &[&format!("SET k {large}"), "STRLEN k"]), "+OK :3145728");
-        assert_eq!(ask(&mut client, &["PUBLISH channel text"]), ":0");
-    }
-}
-
-#[test]
-fn the_permissions_of_the_user_apply() {
-    let cluster = Cluster::start_with(3, 0, PATIENT);
-    let mut client = connect(&cluster, cluster.followers()[0]);
-    let login = ["ACL SETUSER app on >secret ~app:* +@all", "AUTH app secret"];
-    assert_eq!(ask(&mut client, &login), "+OK +OK");
-    assert_eq!(ask(&mut client, &["SET app:1 x"]), "+OK");
-    for command in ["SET other x", "EVAL return(redis.call('SET','other','x')) 0"] {
-        let reply = ask(&mut client, &[command]);
-        assert!(reply.starts_with('-') && reply.contains("key"), "{reply}");
-    }
-    assert_eq!(cluster.text(cluster.leader()).ask("GET other"), "NOT_FOUND");
-}
-
-#[test]
 fn a_refusal_of_the_leader_reaches_the_client_in_order() {
     let cluster = Cluster::start_with(3, 0, &[PATIENT, &["--memory-max", "4mb"]].concat());
     let mut client = connect(&cluster, cluster.followers()[0]);
@@ -132,38 +92,86 @@ fn count_during(
     });
 }
 
-#[test]
-fn clients_of_all_nodes_see_no_error_while_leadership_moves() {
-    let mut cluster = Cluster::start_with(3, 1, PATIENT);
-    cluster.leader();
-    count_during(&mut cluster, &[1, 2, 3, 4], |cluster, await_progress| {
-        for round in 0..8 {
-            let old = cluster.leader();
-            if round % 4 == 0 {
-                cluster.pause(old);
-                cluster.leader_of(&(1..=3).filter(|id| *id != old).collect::<Vec<_>>());
-                cluster.resume(old);
-            } else {
-                until("a transfer", || {
-                    cluster.text(old).ask("TRANSFER");
-                    (cluster.leader() != old).then_some(())
-                });
-            }
-            await_progress();
-        }
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn clients_of_surviving_nodes_see_no_error_when_the_leader_is_killed() {
-    let mut cluster = Cluster::start_with(3, 1, PATIENT);
-    for _ in 0..4 {
-        let leader = cluster.leader();
-        let survivors: Vec<usize> = (1..=4).filter(|id| *id != leader).collect();
-        count_during(&mut cluster, &survivors, |cluster, await_progress| {
-            cluster.kill(leader);
-            await_progress();
+    #[test]
+    fn every_kind_of_write_works_through_a_follower_and_a_learner() {
+        let cluster = Cluster::start_with(3, 1, PATIENT);
+        for id in [cluster.followers()[0], 4] {
+            let (mut client, mut other) =
+                (connect(&cluster, id), connect(&cluster, cluster.leader()));
+            let pipeline =
+                ["FLUSHALL", "GET k", "SET k 1", "GET k", "INCR k", "GET k", "DEL k", "GET k"];
+            assert_eq!(ask(&mut client, &pipeline), "+OK $-1 +OK $1 1 :2 $1 2 :1 $-1");
+            let local = ["READONLY", "SET k 5", "GET k", "SET k 6", "READWRITE"];
+            assert_eq!(ask(&mut client, &local), "+OK +OK $1 5 +OK +OK");
+            let transaction = ["MULTI", "INCR k", "EXEC"];
+            assert_eq!(ask(&mut client, &["SET k 7", "WATCH k"]), "+OK +OK");
+            assert_eq!(ask(&mut client, &transaction), "+OK +QUEUED *1 :8");
+            assert_eq!(ask(&mut client, &["WATCH k"]), "+OK");
+            assert_eq!(ask(&mut other, &["SET k 20"]), "+OK");
+            assert_eq!(ask(&mut client, &transaction), "+OK +QUEUED *-1");
+            assert_eq!(
+                ask(&mut client, &["SET k 1", "WAIT 3 0", "WAITAOF 1 3 0"]),
+                "+OK :3 *2 :1 :3"
+            );
+            let script = "redis.call('SET',KEYS[1],'x');return(string.rep('y',20*2^20))";
+            let reply = ask(&mut client, &[&format!("EVAL {script} 1 k"), "GET k"]);
+            assert!(reply == format!("$20971520 {} $1 x", "y".repeat(20 << 20)));
+            let large = "z".repeat(3 << 20);
+            assert_eq!(ask(&mut client, &[&format!("SET k {large}"), "STRLEN k"]), "+OK :3145728");
+            assert_eq!(ask(&mut client, &["PUBLISH channel text"]), ":0");
+        }
+    }
+
+    #[test]
+    fn the_permissions_of_the_user_apply() {
+        let cluster = Cluster::start_with(3, 0, PATIENT);
+        let mut client = connect(&cluster, cluster.followers()[0]);
+        let login = ["ACL SETUSER app on >secret ~app:* +@all", "AUTH app secret"];
+        assert_eq!(ask(&mut client, &login), "+OK +OK");
+        assert_eq!(ask(&mut client, &["SET app:1 x"]), "+OK");
+        for command in ["SET other x", "EVAL return(redis.call('SET','other','x')) 0"] {
+            let reply = ask(&mut client, &[command]);
+            assert!(reply.starts_with('-') && reply.contains("key"), "{reply}");
+        }
+        assert_eq!(cluster.text(cluster.leader()).ask("GET other"), "NOT_FOUND");
+    }
+
+    #[test]
+    fn clients_of_all_nodes_see_no_error_while_leadership_moves() {
+        let mut cluster = Cluster::start_with(3, 1, PATIENT);
+        cluster.leader();
+        count_during(&mut cluster, &[1, 2, 3, 4], |cluster, await_progress| {
+            for round in 0..8 {
+                let old = cluster.leader();
+                if round % 4 == 0 {
+                    cluster.pause(old);
+                    cluster.leader_of(&(1..=3).filter(|id| *id != old).collect::<Vec<_>>());
+                    cluster.resume(old);
+                } else {
+                    until("a transfer", || {
+                        cluster.text(old).ask("TRANSFER");
+                        (cluster.leader() != old).then_some(())
+                    });
+                }
+                await_progress();
+            }
         });
-        cluster.start_node(leader);
+    }
+
+    #[test]
+    fn clients_of_surviving_nodes_see_no_error_when_the_leader_is_killed() {
+        let mut cluster = Cluster::start_with(3, 1, PATIENT);
+        for _ in 0..4 {
+            let leader = cluster.leader();
+            let survivors: Vec<usize> = (1..=4).filter(|id| *id != leader).collect();
+            count_during(&mut cluster, &survivors, |cluster, await_progress| {
+                cluster.kill(leader);
+                await_progress();
+            });
+            cluster.start_node(leader);
+        }
     }
 }

@@ -43,34 +43,6 @@ fn jobs_survive_their_leader(enqueue: &str, work: &str) {
     until("all jobs have run", || (client.ask(&["SCARD", "done"]) == [&*all]).then_some(()));
 }
 
-#[test]
-fn celery_jobs_survive_a_failover() {
-    let work = "python3 -m celery --quiet --app celery_jobs worker --pool solo --without-mingle";
-    jobs_survive_their_leader("python3 celery_jobs.py", work);
-}
-
-#[test]
-fn sidekiq_jobs_survive_a_failover() {
-    jobs_survive_their_leader("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
-}
-
-#[test]
-fn huey_jobs_survive_a_failover() {
-    let work = "python3 -m huey.bin.huey_consumer huey_jobs.huey --quiet";
-    jobs_survive_their_leader("python3 huey_jobs.py", work);
-}
-
-#[test]
-fn rq_jobs_survive_a_failover() {
-    let work = "python3 -m rq.cli worker --config rq_jobs --quiet";
-    jobs_survive_their_leader("python3 rq_jobs.py", work);
-}
-
-#[test]
-fn bullmq_jobs_survive_a_failover() {
-    jobs_survive_their_leader("node bullmq_jobs.js", "node bullmq_jobs.js");
-}
-
 /// Enqueues jobs of ten times `--resident-max`, restarts the server, and then starts a worker.
 fn a_cold_backlog_drains(enqueue: &str, work: &str) {
     const BACKLOG: usize = 10 << 10;
@@ -92,13 +64,46 @@ fn a_cold_backlog_drains(enqueue: &str, work: &str) {
     }
 }
 
-#[test]
-fn sidekiq_drains_a_cold_backlog() {
-    a_cold_backlog_drains("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
-}
+mod programs {
+    use super::*;
 
-#[test]
-fn bullmq_drains_a_cold_backlog() {
-    let program = "env CONCURRENCY=16 node bullmq_jobs.js";
-    a_cold_backlog_drains(program, program);
+    #[test]
+    fn celery_jobs_survive_a_failover() {
+        let work =
+            "python3 -m celery --quiet --app celery_jobs worker --pool solo --without-mingle";
+        jobs_survive_their_leader("python3 celery_jobs.py", work);
+    }
+
+    #[test]
+    fn sidekiq_jobs_survive_a_failover() {
+        jobs_survive_their_leader("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
+    }
+
+    #[test]
+    fn huey_jobs_survive_a_failover() {
+        let work = "python3 -m huey.bin.huey_consumer huey_jobs.huey --quiet";
+        jobs_survive_their_leader("python3 huey_jobs.py", work);
+    }
+
+    #[test]
+    fn rq_jobs_survive_a_failover() {
+        let work = "python3 -m rq.cli worker --config rq_jobs --quiet";
+        jobs_survive_their_leader("python3 rq_jobs.py", work);
+    }
+
+    #[test]
+    fn bullmq_jobs_survive_a_failover() {
+        jobs_survive_their_leader("node bullmq_jobs.js", "node bullmq_jobs.js");
+    }
+
+    #[test]
+    fn sidekiq_drains_a_cold_backlog() {
+        a_cold_backlog_drains("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
+    }
+
+    #[test]
+    fn bullmq_drains_a_cold_backlog() {
+        let program = "env CONCURRENCY=16 node bullmq_jobs.js";
+        a_cold_backlog_drains(program, program);
+    }
 }

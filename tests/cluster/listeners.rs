@@ -54,30 +54,6 @@ fn a_subscription_fails_at_a_node_that_finds_no_leader() {
 }
 
 #[test]
-fn a_follower_delivers_no_message_that_was_acknowledged_before_the_subscription() {
-    let mut cluster = Cluster::start(3);
-    let follower = cluster.followers()[0];
-    let publish = |cluster: &Cluster, message: &str| {
-        let mut publisher = Resp::connect(cluster.address(cluster.leader()));
-        assert!(publisher.ask(&["PUBLISH", "news", message])[0].starts_with(':'));
-    };
-    for round in 0..20 {
-        // A follower learns of a commit a moment after the publisher, or after its restart.
-        let restarts = round % 10 == 0;
-        if restarts {
-            cluster.kill(follower);
-        }
-        publish(&cluster, "old");
-        if restarts {
-            cluster.start_node(follower);
-        }
-        let mut subscriber = subscribe(cluster.address(follower), "news");
-        publish(&cluster, "new");
-        assert_eq!(subscriber.next(), "*3 $7 message $4 news $3 new ", "round {round}");
-    }
-}
-
-#[test]
 fn keyspace_events_set_at_a_follower_survive_failovers_restarts_and_snapshots() {
     let mut cluster = Cluster::start_with(3, 0, &["--notify-keyspace-events", "Kg"]);
     let setting = |cluster: &Cluster, id| {
@@ -107,22 +83,50 @@ fn keyspace_events_set_at_a_follower_survive_failovers_restarts_and_snapshots() 
     }
 }
 
-#[test]
-fn the_leader_announces_each_commit_to_a_follower_with_a_watch() {
-    const WRITES: usize = 100;
-    let flags = ["--trace-peers", "--election-timeout-ms", "1000"];
-    let mut cluster = Cluster::start_with(3, 0, &flags);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    cluster.wait_until_applied(&[1, 2, 3]);
-    let (mut writer, mut watcher) = (cluster.text(leader), cluster.node(followers[0]).raw());
-    watcher.send(b"WATCH price\n");
-    assert!(watcher.line().unwrap().starts_with("WATCHING"));
-    for _ in 0..WRITES {
-        assert_eq!(writer.ask("SET price 1"), "OK");
-        while !watcher.line().unwrap().starts_with("SET") {}
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_follower_delivers_no_message_that_was_acknowledged_before_the_subscription() {
+        let mut cluster = Cluster::start(3);
+        let follower = cluster.followers()[0];
+        let publish = |cluster: &Cluster, message: &str| {
+            let mut publisher = Resp::connect(cluster.address(cluster.leader()));
+            assert!(publisher.ask(&["PUBLISH", "news", message])[0].starts_with(':'));
+        };
+        for round in 0..20 {
+            // A follower learns of a commit a moment after the publisher, or after its restart.
+            let restarts = round % 10 == 0;
+            if restarts {
+                cluster.kill(follower);
+            }
+            publish(&cluster, "old");
+            if restarts {
+                cluster.start_node(follower);
+            }
+            let mut subscriber = subscribe(cluster.address(follower), "news");
+            publish(&cluster, "new");
+            assert_eq!(subscriber.next(), "*3 $7 message $4 news $3 new ", "round {round}");
+        }
     }
-    // The heartbeats of timers go to both followers.
-    let log = cluster.terminate(leader).stderr;
-    let sent = |to: usize| log.matches(&format!("{leader}->{to} HEARTBEAT term=")).count();
-    assert!(sent(followers[0]) > sent(followers[1]) + WRITES / 4, "{log}");
+
+    #[test]
+    fn the_leader_announces_each_commit_to_a_follower_with_a_watch() {
+        const WRITES: usize = 100;
+        let flags = ["--trace-peers", "--election-timeout-ms", "1000"];
+        let mut cluster = Cluster::start_with(3, 0, &flags);
+        let (leader, followers) = (cluster.leader(), cluster.followers());
+        cluster.wait_until_applied(&[1, 2, 3]);
+        let (mut writer, mut watcher) = (cluster.text(leader), cluster.node(followers[0]).raw());
+        watcher.send(b"WATCH price\n");
+        assert!(watcher.line().unwrap().starts_with("WATCHING"));
+        for _ in 0..WRITES {
+            assert_eq!(writer.ask("SET price 1"), "OK");
+            while !watcher.line().unwrap().starts_with("SET") {}
+        }
+        // The heartbeats of timers go to both followers.
+        let log = cluster.terminate(leader).stderr;
+        let sent = |to: usize| log.matches(&format!("{leader}->{to} HEARTBEAT term=")).count();
+        assert!(sent(followers[0]) > sent(followers[1]) + WRITES / 4, "{log}");
+    }
 }

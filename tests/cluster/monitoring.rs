@@ -50,45 +50,55 @@ fn a_node_without_a_majority_is_live_but_not_ready() {
     assert!(changes >= 3.0, "somebody, nobody, somebody: {changes}");
 }
 
-#[test]
-fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
-    let (mut cluster, http) = start(&[]);
-    let leader = cluster.leader();
-    let followers = cluster.followers();
-    let mut browser = Browser::open(&http[followers[0] - 1]);
-    let leads = |id: usize| format!("Node {id} is the leader");
-    until("the page names the leader", || (browser.text("leader") == leads(leader)).then_some(()));
-    until("it is live", || (browser.text("pulse") == "live").then_some(()));
-    cluster.kill(leader);
-    let next = cluster.leader();
-    until("the page names the next one", || (browser.text("leader") == leads(next)).then_some(()));
-    let (lost, dead) =
-        (format!("lost the leader, node {leader}: "), format!("{leader}Voter, unreachable"));
-    until("the page shows the events", || browser.text("events").contains(&lost).then_some(()));
-    // A follower reports the dead member too.
-    let follower = cluster.followers()[0];
-    let url = format!("http://{}/", http[follower - 1]);
-    browser.call("Page.navigate", json!({ "url": url }));
-    until("the follower's page shows one dead member", || {
-        let (identity, members) = (browser.text("identity"), browser.text("members"));
-        let is_shown = members.contains(&dead) && members.matches("unreachable").count() == 1;
-        (identity.contains(&format!("node {follower} · Role: follower")) && is_shown).then_some(())
-    });
-    assert!(browser.text("warnings").contains(&format!("Node {leader} is unreachable")));
-    // The samples are supplied here, so that the test does not depend on how long it has run.
-    for (seconds, title) in [(5, "Last minute"), (200, "Last 4 minutes"), (3600, "Last 60 minutes")]
-    {
-        let script = format!(
-            "import('/plots.js').then(({{ showHistory }}) => {{ \
-             showHistory({{ step: 5, columns: ['at'], rows: [[0], [{seconds}]] }}); \
-             return document.getElementById('h-history').textContent; }})"
-        );
-        assert_eq!(browser.value(&script), title);
+mod programs {
+    use super::*;
+
+    #[test]
+    fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
+        let (mut cluster, http) = start(&[]);
+        let leader = cluster.leader();
+        let followers = cluster.followers();
+        let mut browser = Browser::open(&http[followers[0] - 1]);
+        let leads = |id: usize| format!("Node {id} is the leader");
+        until("the page names the leader", || {
+            (browser.text("leader") == leads(leader)).then_some(())
+        });
+        until("it is live", || (browser.text("pulse") == "live").then_some(()));
+        cluster.kill(leader);
+        let next = cluster.leader();
+        until("the page names the next one", || {
+            (browser.text("leader") == leads(next)).then_some(())
+        });
+        let (lost, dead) =
+            (format!("lost the leader, node {leader}: "), format!("{leader}Voter, unreachable"));
+        until("the page shows the events", || browser.text("events").contains(&lost).then_some(()));
+        // A follower reports the dead member too.
+        let follower = cluster.followers()[0];
+        let url = format!("http://{}/", http[follower - 1]);
+        browser.call("Page.navigate", json!({ "url": url }));
+        until("the follower's page shows one dead member", || {
+            let (identity, members) = (browser.text("identity"), browser.text("members"));
+            let is_shown = members.contains(&dead) && members.matches("unreachable").count() == 1;
+            (identity.contains(&format!("node {follower} · Role: follower")) && is_shown)
+                .then_some(())
+        });
+        assert!(browser.text("warnings").contains(&format!("Node {leader} is unreachable")));
+        // The samples are supplied here, so that the test does not depend on how long it has run.
+        for (seconds, title) in
+            [(5, "Last minute"), (200, "Last 4 minutes"), (3600, "Last 60 minutes")]
+        {
+            let script = format!(
+                "import('/plots.js').then(({{ showHistory }}) => {{ \
+                 showHistory({{ step: 5, columns: ['at'], rows: [[0], [{seconds}]] }}); \
+                 return document.getElementById('h-history').textContent; }})"
+            );
+            assert_eq!(browser.value(&script), title);
+        }
+        cluster.kill(follower);
+        until("the page reports that its node is down", || {
+            (browser.text("lost-what") == "This node is not responding.").then_some(())
+        });
+        cluster.start_node(follower);
+        until("it is live again", || (browser.text("pulse") == "live").then_some(()));
     }
-    cluster.kill(follower);
-    until("the page reports that its node is down", || {
-        (browser.text("lost-what") == "This node is not responding.").then_some(())
-    });
-    cluster.start_node(follower);
-    until("it is live again", || (browser.text("pulse") == "live").then_some(()));
 }

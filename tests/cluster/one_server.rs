@@ -70,32 +70,6 @@ fn the_only_master_has_no_replicas_whichever_node_leads() {
 }
 
 #[test]
-fn a_confirmed_subscription_counts_on_every_node() {
-    let cluster = start(&PATIENT);
-    let (mut subscribers, mut clients) = (connect(&cluster), connect(&cluster));
-    for (at, subscriber) in subscribers.iter_mut().enumerate() {
-        ask(subscriber, "SUBSCRIBE news");
-        for client in &mut clients {
-            assert_eq!(ask(client, "PUBSUB NUMSUB news"), format!("*2 $4 news :{}", at + 1));
-        }
-    }
-    ask(&mut subscribers[0], "PSUBSCRIBE n*");
-    ask(&mut subscribers[1], "PSUBSCRIBE n*");
-    ask(&mut subscribers[2], "SSUBSCRIBE shard");
-    for client in &mut clients {
-        assert_eq!(ask(client, "PUBSUB CHANNELS"), "*1 $4 news");
-        assert_eq!(ask(client, "PUBSUB NUMPAT"), ":1");
-        assert_eq!([ask(client, "PUBLISH news m"), ask(client, "SPUBLISH shard m")], [":5", ":1"]);
-        for line in ["MULTI", "PUBLISH other m", "ECHO a", "CLIENT GETNAME", "PUBLISH name m"] {
-            ask(client, line);
-        }
-        assert_eq!(ask(client, "EXEC"), "*4 :0 $1 a $-1 :2");
-    }
-    drop(subscribers);
-    await_reply(&mut clients[0], "PUBLISH news m", ":0");
-}
-
-#[test]
 fn a_large_reply_does_not_confirm_a_subscription_early() {
     let cluster = start(&PATIENT);
     let leader = cluster.node(cluster.leader());
@@ -111,84 +85,6 @@ fn a_large_reply_does_not_confirm_a_subscription_early() {
     assert!(second.next().contains("subscribe"));
     ask(&mut client, "PING");
     assert!(first.has_reply(), "both subscriptions wait for the paused node");
-}
-
-#[test]
-fn the_subscribers_of_a_failed_node_do_not_count() {
-    let mut cluster = start(&[]);
-    let [silent, asked] = cluster.followers().try_into().unwrap();
-    let mut client = Resp::connect(cluster.address(asked));
-    // After `READONLY`, a subscriber stays connected while its node has no leader.
-    let mut subscriber = Resp::connect(cluster.address(silent));
-    ["READONLY", "SUBSCRIBE news"].iter().for_each(|line| drop(ask(&mut subscriber, line)));
-    let mut await_count =
-        |count| await_reply(&mut client, "PUBSUB NUMSUB news", &format!("*2 $4 news :{count}"));
-    await_count(1);
-    cluster.pause(silent);
-    let mut other = Resp::connect(cluster.address(asked));
-    assert_eq!(ask(&mut other, "SUBSCRIBE other"), "*3 $9 subscribe $5 other :1");
-    await_count(0);
-    cluster.resume(silent);
-    await_count(1);
-    cluster.kill(silent);
-    await_count(0);
-    cluster.start_node(silent);
-    let mut restarted = Resp::connect(cluster.address(silent));
-    await_reply(&mut restarted, "PUBSUB CHANNELS", "*1 $5 other");
-}
-
-#[test]
-fn a_client_id_names_one_connection_in_the_cluster() {
-    let cluster = start(&PATIENT);
-    let mut clients = connect(&cluster);
-    let ids = clients.each_mut().map(|client| ask(client, "CLIENT ID")[1..].to_owned());
-    let list = format!("CLIENT LIST ID {}", ids[1]);
-    assert_eq!(ask(&mut clients[0], &list).trim(), "$0");
-    ask(&mut clients[1], "CLIENT SETNAME worker");
-    assert!(ask(&mut clients[0], &list).contains(" name=worker "));
-    ask(&mut clients[1], "CLIENT SETNAME renamed");
-    let replies = ["MULTI", &list, "EXEC"].map(|line| ask(&mut clients[0], line));
-    assert!(replies[2].contains(" name=renamed "), "{replies:?}");
-    clients[1].pipeline(&["CLIENT CAPA redirect", "CLIENT SETINFO LIB-NAME py", "SELECT 3"]);
-    let address = cluster.address(2);
-    for (filter, is_listed) in [
-        (&*format!("LADDR {address} IP 127.0.0.1 USER default TYPE normal FLAGS N"), true),
-        ("NAME renamed CAPA r LIB-NAME py NOT-LIB-VER 1 DB 3", true),
-        (&format!("ADDR {address}"), false),
-        ("NOT-NAME renamed", false),
-        ("MAXAGE 1000", false),
-        ("IDLE 1000", false),
-    ] {
-        let list = ask(&mut clients[0], &format!("CLIENT LIST {filter}"));
-        assert_eq!(list.contains(" name=renamed "), is_listed, "{filter}: {list}");
-    }
-    assert_eq!(ask(&mut clients[0], &format!("CLIENT KILL ID {} SKIPME no", ids[1])), ":0");
-    let redirect = ask(&mut clients[0], &format!("CLIENT TRACKING ON REDIRECT {}", ids[2]));
-    assert!(redirect.starts_with("-ERR "), "{redirect}");
-}
-
-#[test]
-fn idle_workers_take_turns_whichever_node_they_have_reached() {
-    const JOBS: usize = 60;
-    let cluster = start(&[]);
-    let (done, jobs) = mpsc::channel();
-    for (at, mut worker) in connect(&cluster).into_iter().enumerate() {
-        let done = done.clone();
-        thread::spawn(move || {
-            worker.send(&["BRPOP", "jobs", "0"]);
-            while worker.try_next().is_some() && done.send(at).is_ok() {
-                worker.send(&["BRPOP", "jobs", "0"]);
-            }
-        });
-    }
-    let (mut clients, mut counts) = (connect(&cluster), [0; 3]);
-    let leader = cluster.leader();
-    for _ in 0..JOBS {
-        clients.iter_mut().for_each(await_blocked);
-        assert_eq!(ask(&mut clients[leader - 1], "LPUSH jobs job"), ":1");
-        counts[jobs.recv().unwrap()] += 1;
-    }
-    assert!(counts.iter().all(|count| *count >= JOBS / 6), "{counts:?}");
 }
 
 #[test]
@@ -255,24 +151,6 @@ fn a_pop_that_waits_for_its_write_quorum_still_delivers_its_element() {
 }
 
 #[test]
-fn a_transaction_of_300_000_jobs_commits_through_a_follower() {
-    const JOBS: usize = 300_000;
-    let cluster = start(&PATIENT);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    let term = cluster.node(leader).status("term");
-    let mut client = cluster.node(follower).raw();
-    let pushes = encode_text(&["LPUSH", "jobs", &"x".repeat(300)]).repeat(JOBS);
-    client.send(
-        (encode_text(&["CLIENT", "REPLY", "OFF"]) + &encode_text(&["MULTI"]) + &pushes).as_bytes(),
-    );
-    let end = [&["EXEC"][..], &["CLIENT", "REPLY", "ON"], &["LLEN", "jobs"]];
-    client.send(end.map(encode_text).concat().as_bytes());
-    assert_eq!([client.line().unwrap(), client.line().unwrap()], ["+OK\r", ":300000\r"]);
-    cluster.wait_until_applied(&[1, 2, 3]);
-    assert_eq!(cluster.node(leader).status("term"), term);
-}
-
-#[test]
 fn a_transaction_over_a_limit_gets_the_number_and_the_remedy() {
     let value = "x".repeat(5 << 20);
     for (flags, limit, remedy) in [
@@ -316,4 +194,134 @@ fn a_new_leader_makes_stack_exchange_and_lettuce_read_the_roles_again() {
     assert_eq!(dotnet[leader].try_next(), None);
     while !lettuce[leader].next().contains("+switch-master") {}
     assert_eq!(others[leader].received(), [""; 0]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_confirmed_subscription_counts_on_every_node() {
+        let cluster = start(&PATIENT);
+        let (mut subscribers, mut clients) = (connect(&cluster), connect(&cluster));
+        for (at, subscriber) in subscribers.iter_mut().enumerate() {
+            ask(subscriber, "SUBSCRIBE news");
+            for client in &mut clients {
+                assert_eq!(ask(client, "PUBSUB NUMSUB news"), format!("*2 $4 news :{}", at + 1));
+            }
+        }
+        ask(&mut subscribers[0], "PSUBSCRIBE n*");
+        ask(&mut subscribers[1], "PSUBSCRIBE n*");
+        ask(&mut subscribers[2], "SSUBSCRIBE shard");
+        for client in &mut clients {
+            assert_eq!(ask(client, "PUBSUB CHANNELS"), "*1 $4 news");
+            assert_eq!(ask(client, "PUBSUB NUMPAT"), ":1");
+            assert_eq!(
+                [ask(client, "PUBLISH news m"), ask(client, "SPUBLISH shard m")],
+                [":5", ":1"]
+            );
+            for line in ["MULTI", "PUBLISH other m", "ECHO a", "CLIENT GETNAME", "PUBLISH name m"] {
+                ask(client, line);
+            }
+            assert_eq!(ask(client, "EXEC"), "*4 :0 $1 a $-1 :2");
+        }
+        drop(subscribers);
+        await_reply(&mut clients[0], "PUBLISH news m", ":0");
+    }
+
+    #[test]
+    fn the_subscribers_of_a_failed_node_do_not_count() {
+        let mut cluster = start(&[]);
+        let [silent, asked] = cluster.followers().try_into().unwrap();
+        let mut client = Resp::connect(cluster.address(asked));
+        // After `READONLY`, a subscriber stays connected while its node has no leader.
+        let mut subscriber = Resp::connect(cluster.address(silent));
+        ["READONLY", "SUBSCRIBE news"].iter().for_each(|line| drop(ask(&mut subscriber, line)));
+        let mut await_count =
+            |count| await_reply(&mut client, "PUBSUB NUMSUB news", &format!("*2 $4 news :{count}"));
+        await_count(1);
+        cluster.pause(silent);
+        let mut other = Resp::connect(cluster.address(asked));
+        assert_eq!(ask(&mut other, "SUBSCRIBE other"), "*3 $9 subscribe $5 other :1");
+        await_count(0);
+        cluster.resume(silent);
+        await_count(1);
+        cluster.kill(silent);
+        await_count(0);
+        cluster.start_node(silent);
+        let mut restarted = Resp::connect(cluster.address(silent));
+        await_reply(&mut restarted, "PUBSUB CHANNELS", "*1 $5 other");
+    }
+
+    #[test]
+    fn a_client_id_names_one_connection_in_the_cluster() {
+        let cluster = start(&PATIENT);
+        let mut clients = connect(&cluster);
+        let ids = clients.each_mut().map(|client| ask(client, "CLIENT ID")[1..].to_owned());
+        let list = format!("CLIENT LIST ID {}", ids[1]);
+        assert_eq!(ask(&mut clients[0], &list).trim(), "$0");
+        ask(&mut clients[1], "CLIENT SETNAME worker");
+        assert!(ask(&mut clients[0], &list).contains(" name=worker "));
+        ask(&mut clients[1], "CLIENT SETNAME renamed");
+        let replies = ["MULTI", &list, "EXEC"].map(|line| ask(&mut clients[0], line));
+        assert!(replies[2].contains(" name=renamed "), "{replies:?}");
+        clients[1].pipeline(&["CLIENT CAPA redirect", "CLIENT SETINFO LIB-NAME py", "SELECT 3"]);
+        let address = cluster.address(2);
+        for (filter, is_listed) in [
+            (&*format!("LADDR {address} IP 127.0.0.1 USER default TYPE normal FLAGS N"), true),
+            ("NAME renamed CAPA r LIB-NAME py NOT-LIB-VER 1 DB 3", true),
+            (&format!("ADDR {address}"), false),
+            ("NOT-NAME renamed", false),
+            ("MAXAGE 1000", false),
+            ("IDLE 1000", false),
+        ] {
+            let list = ask(&mut clients[0], &format!("CLIENT LIST {filter}"));
+            assert_eq!(list.contains(" name=renamed "), is_listed, "{filter}: {list}");
+        }
+        assert_eq!(ask(&mut clients[0], &format!("CLIENT KILL ID {} SKIPME no", ids[1])), ":0");
+        let redirect = ask(&mut clients[0], &format!("CLIENT TRACKING ON REDIRECT {}", ids[2]));
+        assert!(redirect.starts_with("-ERR "), "{redirect}");
+    }
+
+    #[test]
+    fn idle_workers_take_turns_whichever_node_they_have_reached() {
+        const JOBS: usize = 60;
+        let cluster = start(&[]);
+        let (done, jobs) = mpsc::channel();
+        for (at, mut worker) in connect(&cluster).into_iter().enumerate() {
+            let done = done.clone();
+            thread::spawn(move || {
+                worker.send(&["BRPOP", "jobs", "0"]);
+                while worker.try_next().is_some() && done.send(at).is_ok() {
+                    worker.send(&["BRPOP", "jobs", "0"]);
+                }
+            });
+        }
+        let (mut clients, mut counts) = (connect(&cluster), [0; 3]);
+        let leader = cluster.leader();
+        for _ in 0..JOBS {
+            clients.iter_mut().for_each(await_blocked);
+            assert_eq!(ask(&mut clients[leader - 1], "LPUSH jobs job"), ":1");
+            counts[jobs.recv().unwrap()] += 1;
+        }
+        assert!(counts.iter().all(|count| *count >= JOBS / 6), "{counts:?}");
+    }
+
+    #[test]
+    fn a_transaction_of_300_000_jobs_commits_through_a_follower() {
+        const JOBS: usize = 300_000;
+        let cluster = start(&PATIENT);
+        let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+        let term = cluster.node(leader).status("term");
+        let mut client = cluster.node(follower).raw();
+        let pushes = encode_text(&["LPUSH", "jobs", &"x".repeat(300)]).repeat(JOBS);
+        client.send(
+            (encode_text(&["CLIENT", "REPLY", "OFF"]) + &encode_text(&["MULTI"]) + &pushes)
+                .as_bytes(),
+        );
+        let end = [&["EXEC"][..], &["CLIENT", "REPLY", "ON"], &["LLEN", "jobs"]];
+        client.send(end.map(encode_text).concat().as_bytes());
+        assert_eq!([client.line().unwrap(), client.line().unwrap()], ["+OK\r", ":300000\r"]);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        assert_eq!(cluster.node(leader).status("term"), term);
+    }
 }

@@ -16,26 +16,6 @@ fn await_lease(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn reads_under_a_lease_need_no_round_and_survive_a_failover() {
-    const READS: u64 = 1000;
-    let mut cluster = Cluster::start_with(3, 0, &[&LEASE[..], &["--trace-peers"]].concat());
-    let leader = await_lease(&cluster);
-    let mut client = Resp::connect(cluster.address(leader));
-    assert_eq!(ask(&mut client, "INCR n"), ":1");
-    (0..READS).for_each(|_| assert_eq!(ask(&mut client, "GET n"), "$1 1"));
-    let log = cluster.terminate(leader).stderr;
-    let rounds = log.split(" round=").skip(1).filter_map(|it| it.split_whitespace().next());
-    let last_round = rounds.filter_map(|it| it.parse::<u64>().ok()).max().unwrap();
-    assert!(last_round < READS / 2, "{last_round} rounds");
-
-    cluster.start_node(leader);
-    let leader = await_lease(&cluster);
-    cluster.kill(leader);
-    let successor = await_lease(&cluster);
-    assert_eq!(ask(&mut Resp::connect(cluster.address(successor)), "GET n"), "$1 1");
-}
-
-#[test]
 fn a_restart_without_the_lease_waits_for_the_last_promise() {
     let mut cluster = Cluster::prepare(1, 0, &[]);
     cluster.start_node_with(1, &LEASE);
@@ -86,28 +66,6 @@ fn exec_is_aborted_after_a_watch_without_a_leader_unless_that_is_repeated() {
     assert!(replies[2].starts_with("-EXECABORT"), "{replies:?}");
     until("it watches", || (ask(repeating, "WATCH k") == "+OK").then_some(()));
     assert_eq!(repeating.pipeline(&["MULTI", "INCR k", "EXEC"])[2], "*1 :1 ");
-}
-
-#[test]
-fn pipelined_transactions_reach_the_log_without_a_round() {
-    let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
-    let cluster = Cluster::start_with(3, 0, &flags);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let mut client = Resp::connect(cluster.address(leader));
-    assert_eq!(ask(&mut client, "MSET a 0 b 0 c 0"), "+OK");
-    assert_eq!(ask(&mut client, "INCR warm"), ":1");
-    let last = || cluster.node(leader).status("last").parse::<u64>().unwrap();
-    let before = last();
-    followers.iter().for_each(|id| cluster.pause(*id));
-    // The second transaction on `a` must see the first.
-    ["a", "b", "c", "a", "missing"].iter().for_each(|key| send_transaction(&mut client, key));
-    until("all transactions are in the log", || (last() >= before + 5).then_some(()));
-    assert_eq!(last(), before + 5);
-    followers.iter().for_each(|id| cluster.resume(*id));
-    for count in [1, 1, 1, 2, 1] {
-        let replies = [(); 4].map(|()| client.next());
-        assert_eq!(replies.concat(), format!("+OK +OK +QUEUED *1 :{count} "));
-    }
 }
 
 #[test]
@@ -191,4 +149,50 @@ fn a_cluster_of_an_older_version_has_no_lease() {
     // Each read takes a round, after which a requested promise would have arrived.
     (0..200).for_each(|_| assert_eq!(ask(&mut client, "EXISTS n"), ":0"));
     assert_eq!(cluster.node(cluster.leader()).status("read_lease"), "no");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn reads_under_a_lease_need_no_round_and_survive_a_failover() {
+        const READS: u64 = 1000;
+        let mut cluster = Cluster::start_with(3, 0, &[&LEASE[..], &["--trace-peers"]].concat());
+        let leader = await_lease(&cluster);
+        let mut client = Resp::connect(cluster.address(leader));
+        assert_eq!(ask(&mut client, "INCR n"), ":1");
+        (0..READS).for_each(|_| assert_eq!(ask(&mut client, "GET n"), "$1 1"));
+        let log = cluster.terminate(leader).stderr;
+        let rounds = log.split(" round=").skip(1).filter_map(|it| it.split_whitespace().next());
+        let last_round = rounds.filter_map(|it| it.parse::<u64>().ok()).max().unwrap();
+        assert!(last_round < READS / 2, "{last_round} rounds");
+
+        cluster.start_node(leader);
+        let leader = await_lease(&cluster);
+        cluster.kill(leader);
+        let successor = await_lease(&cluster);
+        assert_eq!(ask(&mut Resp::connect(cluster.address(successor)), "GET n"), "$1 1");
+    }
+
+    #[test]
+    fn pipelined_transactions_reach_the_log_without_a_round() {
+        let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
+        let cluster = Cluster::start_with(3, 0, &flags);
+        let (leader, followers) = (cluster.leader(), cluster.followers());
+        let mut client = Resp::connect(cluster.address(leader));
+        assert_eq!(ask(&mut client, "MSET a 0 b 0 c 0"), "+OK");
+        assert_eq!(ask(&mut client, "INCR warm"), ":1");
+        let last = || cluster.node(leader).status("last").parse::<u64>().unwrap();
+        let before = last();
+        followers.iter().for_each(|id| cluster.pause(*id));
+        // The second transaction on `a` must see the first.
+        ["a", "b", "c", "a", "missing"].iter().for_each(|key| send_transaction(&mut client, key));
+        until("all transactions are in the log", || (last() >= before + 5).then_some(()));
+        assert_eq!(last(), before + 5);
+        followers.iter().for_each(|id| cluster.resume(*id));
+        for count in [1, 1, 1, 2, 1] {
+            let replies = [(); 4].map(|()| client.next());
+            assert_eq!(replies.concat(), format!("+OK +OK +QUEUED *1 :{count} "));
+        }
+    }
 }

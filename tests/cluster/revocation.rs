@@ -86,26 +86,6 @@ fn a_user_that_was_disabled_for_a_moment_loses_its_connections() {
     check_deleted(&["ACL SETUSER ada off", "ACL SETUSER ada on"]);
 }
 
-#[test]
-fn user_changes_at_one_follower_do_not_starve_the_writes_at_another() {
-    let nodes = Nodes::start();
-    let followers = nodes.cluster.followers();
-    for (changer, writer) in [(followers[0], followers[1]), (followers[1], followers[0])] {
-        let mut changers = [(); 4].map(|()| nodes.log_in(changer));
-        let mut writer = nodes.log_in(writer);
-        let changes: Vec<String> = (0..50).map(|it| format!("ACL SETUSER other ~{it}")).collect();
-        let mut changes: Vec<&str> = changes.iter().map(String::as_str).collect();
-        changes.push("SET finished 1");
-        assert!(ask(&mut writer, "DEL finished").starts_with(':'));
-        changers.iter_mut().for_each(|changer| send(changer, &changes));
-        assert_eq!(ask(&mut writer, "SET k 1"), "+OK");
-        send(&mut writer, &["MULTI", "SET k 2", "EXISTS finished", "EXEC"]);
-        assert_eq!(replies(&mut writer, 3), "+OK +QUEUED +QUEUED");
-        assert_eq!(writer.next(), "*2 +OK :0 ");
-        changers.iter_mut().for_each(|changer| _ = replies(changer, changes.len()));
-    }
-}
-
 fn check_deleted(changes: &[&str]) {
     let mut nodes = Nodes::start();
     assert_eq!(ask(&mut nodes.admin, "RPUSH list hidden"), ":1");
@@ -241,30 +221,55 @@ impl Gateway {
     }
 }
 
-#[test]
-fn etcd_calls_are_authorized_against_the_changed_user() {
-    let mut nodes = Nodes::start();
-    let (port, change_password) =
-        (nodes.etcd_ports[nodes.follower - 1].clone(), format!("ACL SETUSER ada {OTHER}"));
-    // The keys are `a` and `b`.
-    let (a, b) = (r#"{"key":"YQ=="}"#, r#"{"key":"Yg=="}"#);
-    let calls = [("kv/put", a), ("kv/range", a), ("kv/put", b), ("kv/range", b)];
-    for (change, expected) in [
-        ("ACL SETUSER ada resetetcd etcd~a", [true, true, false, false]),
-        (&change_password, [false; 4]),
-        ("ACL DELUSER ada", [false; 4]),
-    ] {
-        let mut clients = calls.map(|_| Gateway::log_in(&port));
-        nodes.change(&[change], || {
-            clients
-                .iter_mut()
-                .zip(calls)
-                .for_each(|(client, (path, body))| client.send(path, body));
-        });
-        assert_eq!(clients.map(|mut client| client.receive().is_some()), expected, "{change}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn user_changes_at_one_follower_do_not_starve_the_writes_at_another() {
+        let nodes = Nodes::start();
+        let followers = nodes.cluster.followers();
+        for (changer, writer) in [(followers[0], followers[1]), (followers[1], followers[0])] {
+            let mut changers = [(); 4].map(|()| nodes.log_in(changer));
+            let mut writer = nodes.log_in(writer);
+            let changes: Vec<String> =
+                (0..50).map(|it| format!("ACL SETUSER other ~{it}")).collect();
+            let mut changes: Vec<&str> = changes.iter().map(String::as_str).collect();
+            changes.push("SET finished 1");
+            assert!(ask(&mut writer, "DEL finished").starts_with(':'));
+            changers.iter_mut().for_each(|changer| send(changer, &changes));
+            assert_eq!(ask(&mut writer, "SET k 1"), "+OK");
+            send(&mut writer, &["MULTI", "SET k 2", "EXISTS finished", "EXEC"]);
+            assert_eq!(replies(&mut writer, 3), "+OK +QUEUED +QUEUED");
+            assert_eq!(writer.next(), "*2 +OK :0 ");
+            changers.iter_mut().for_each(|changer| _ = replies(changer, changes.len()));
+        }
     }
-    assert_eq!(ask(&mut nodes.admin, &format!("ACL SETUSER ada on {SECRET} etcd~*")), "+OK");
-    let mut client = Gateway::log_in(&port);
-    client.send("kv/range", a);
-    assert_eq!(client.receive().unwrap()["header"]["revision"], "2", "only one Put is applied");
+
+    #[test]
+    fn etcd_calls_are_authorized_against_the_changed_user() {
+        let mut nodes = Nodes::start();
+        let (port, change_password) =
+            (nodes.etcd_ports[nodes.follower - 1].clone(), format!("ACL SETUSER ada {OTHER}"));
+        // The keys are `a` and `b`.
+        let (a, b) = (r#"{"key":"YQ=="}"#, r#"{"key":"Yg=="}"#);
+        let calls = [("kv/put", a), ("kv/range", a), ("kv/put", b), ("kv/range", b)];
+        for (change, expected) in [
+            ("ACL SETUSER ada resetetcd etcd~a", [true, true, false, false]),
+            (&change_password, [false; 4]),
+            ("ACL DELUSER ada", [false; 4]),
+        ] {
+            let mut clients = calls.map(|_| Gateway::log_in(&port));
+            nodes.change(&[change], || {
+                clients
+                    .iter_mut()
+                    .zip(calls)
+                    .for_each(|(client, (path, body))| client.send(path, body));
+            });
+            assert_eq!(clients.map(|mut client| client.receive().is_some()), expected, "{change}");
+        }
+        assert_eq!(ask(&mut nodes.admin, &format!("ACL SETUSER ada on {SECRET} etcd~*")), "+OK");
+        let mut client = Gateway::log_in(&port);
+        client.send("kv/range", a);
+        assert_eq!(client.receive().unwrap()["header"]["revision"], "2", "only one Put is applied");
+    }
 }

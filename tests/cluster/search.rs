@@ -97,30 +97,6 @@ fn store_texts(cluster: &Cluster, count: usize) -> Resp {
 }
 
 #[test]
-fn a_build_or_a_long_lag_near_the_limit_leaves_no_write_waiting() {
-    for is_build in [true, false] {
-        let cluster = Cluster::start_with(3, 0, &["--memory-max=72mb"]);
-        let create = || call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT");
-        if is_build {
-            store_texts(&cluster, 4000);
-            assert_eq!(create(), "+OK");
-        } else {
-            assert_eq!(create(), "+OK");
-            assert_eq!(call(&cluster, cluster.leader(), "FT.SEARCH i *"), "*1 :0");
-            store_texts(&cluster, 4000);
-        }
-        let leader = cluster.leader();
-        let has_begun = |info: String| info.contains("name=i") && !info.contains("documents=0,");
-        until("indexing begins", || has_begun(call(&cluster, leader, "INFO search")).then_some(()));
-        for id in [leader % 3 + 1, leader] {
-            let reply = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
-            assert_eq!(reply, "+OK");
-            assert_eq!(call(&cluster, id, &format!("DEL {id}")), ":1");
-        }
-    }
-}
-
-#[test]
 fn a_bulk_load_at_a_follower_does_not_hold_up_its_other_writes() {
     let cluster = Cluster::start_with(3, 0, &["--memory-max=4mb", "--evict=lru"]);
     let (follower, text) = (cluster.leader() % 3 + 1, "word ".repeat(800));
@@ -238,27 +214,6 @@ fn a_node_is_ready_once_it_has_indexed_the_writes_that_it_missed() {
 }
 
 #[test]
-fn a_running_node_is_ready_once_it_has_indexed_an_installed_snapshot() {
-    let (mut cluster, http) =
-        (Cluster::prepare(1, 1, &["--snapshot-log-bytes-min=1mb"]), free_address());
-    let relays = cluster.relay_peers();
-    cluster.start_node(1);
-    cluster.start_node_with(2, &["--http-listen", &http]);
-    let is_ready = || (get(&http, "/readyz").status == 200).then_some(());
-    assert_eq!(call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT"), "+OK");
-    store_texts(&cluster, 200);
-    assert_eq!(call(&cluster, 2, "FT.SEARCH i * LIMIT 0 0"), "*1 :200");
-    relays.iter().for_each(Relay::cut);
-    until("the node is cut off", || is_ready().is_none().then_some(()));
-    assert_eq!(call(&cluster, 1, "DEL 1"), ":1");
-    compact_logs(&cluster, &[1]);
-    relays.iter().for_each(Relay::heal);
-    until("the node is ready", is_ready);
-    let info = call(&cluster, 2, "INFO search");
-    assert!(info.contains("documents=199,"), "{info}");
-}
-
-#[test]
 fn indexes_and_sharding_exclude_each_other() {
     let store = Store::launch(&[1, 1], &[]);
     for group in store.groups() {
@@ -291,5 +246,57 @@ fn a_new_leader_ends_the_deletion_of_a_dropped_index() {
         let mut is_deleted = || (ask(&mut client, "DBSIZE") == ":1").then_some(());
         assert!(is_killed || is_deleted().is_some());
         until("the documents are deleted", is_deleted);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_build_or_a_long_lag_near_the_limit_leaves_no_write_waiting() {
+        for is_build in [true, false] {
+            let cluster = Cluster::start_with(3, 0, &["--memory-max=72mb"]);
+            let create = || call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT");
+            if is_build {
+                store_texts(&cluster, 4000);
+                assert_eq!(create(), "+OK");
+            } else {
+                assert_eq!(create(), "+OK");
+                assert_eq!(call(&cluster, cluster.leader(), "FT.SEARCH i *"), "*1 :0");
+                store_texts(&cluster, 4000);
+            }
+            let leader = cluster.leader();
+            let has_begun =
+                |info: String| info.contains("name=i") && !info.contains("documents=0,");
+            until("indexing begins", || {
+                has_begun(call(&cluster, leader, "INFO search")).then_some(())
+            });
+            for id in [leader % 3 + 1, leader] {
+                let reply = call(&cluster, id, &format!("SET large {}", "x".repeat(700_000)));
+                assert_eq!(reply, "+OK");
+                assert_eq!(call(&cluster, id, &format!("DEL {id}")), ":1");
+            }
+        }
+    }
+
+    #[test]
+    fn a_running_node_is_ready_once_it_has_indexed_an_installed_snapshot() {
+        let (mut cluster, http) =
+            (Cluster::prepare(1, 1, &["--snapshot-log-bytes-min=1mb"]), free_address());
+        let relays = cluster.relay_peers();
+        cluster.start_node(1);
+        cluster.start_node_with(2, &["--http-listen", &http]);
+        let is_ready = || (get(&http, "/readyz").status == 200).then_some(());
+        assert_eq!(call(&cluster, cluster.leader(), "FT.CREATE i SCHEMA t TEXT"), "+OK");
+        store_texts(&cluster, 200);
+        assert_eq!(call(&cluster, 2, "FT.SEARCH i * LIMIT 0 0"), "*1 :200");
+        relays.iter().for_each(Relay::cut);
+        until("the node is cut off", || is_ready().is_none().then_some(()));
+        assert_eq!(call(&cluster, 1, "DEL 1"), ":1");
+        compact_logs(&cluster, &[1]);
+        relays.iter().for_each(Relay::heal);
+        until("the node is ready", is_ready);
+        let info = call(&cluster, 2, "INFO search");
+        assert!(info.contains("documents=199,"), "{info}");
     }
 }

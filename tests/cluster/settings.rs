@@ -16,34 +16,6 @@ use crate::support::{deadline, until};
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
 
 #[test]
-fn the_heartbeat_interval_and_the_election_timeout_apply() {
-    let flags = ["--heartbeat-ms", "1000", "--election-timeout-ms", "2000", "--trace-peers"];
-    let start = Instant::now();
-    let mut cluster = Cluster::start_with(3, 0, &flags);
-    let leader = cluster.leader();
-    let mut idle = cluster.text(leader);
-    assert!(!idle.raw().is_readable_within(Duration::from_secs(3)), "nothing was asked");
-    let log = cluster.terminate(leader).stderr;
-    let sent = log.lines().filter(|line| line.contains(" HEARTBEAT term=")).count();
-    // Two a second; by default it would be forty. Some more confirm the reads of this test.
-    let max = 2 * usize::try_from(start.elapsed().as_secs()).unwrap() + 40;
-    assert!((1..=max).contains(&sent), "{sent} heartbeats, and not up to {max}:\n{log}");
-
-    cluster.start_node(leader);
-    let leader = cluster.leader();
-    let followers = cluster.followers();
-    let start = Instant::now();
-    cluster.pause(leader);
-    until("another leads", || {
-        let leads = |&id: &usize| cluster.node(id).status("role") == "leader";
-        followers.iter().any(leads).then_some(())
-    });
-    // The last heartbeat arrived at most a second earlier.
-    assert!(start.elapsed() >= Duration::from_secs(1), "after {:?}", start.elapsed());
-    cluster.resume(leader);
-}
-
-#[test]
 fn a_write_waits_for_the_configured_quorum_timeout() {
     let flags = [&CALM[..], &["--quorum-timeout-ms", "300"]].concat();
     let mut cluster = Cluster::start_with(3, 0, &flags);
@@ -196,4 +168,36 @@ fn a_member_rejects_the_directory_of_a_single_node() {
         exit.error_line().contains("the data directory belongs to another cluster"),
         "{exit:?}"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_heartbeat_interval_and_the_election_timeout_apply() {
+        let flags = ["--heartbeat-ms", "1000", "--election-timeout-ms", "2000", "--trace-peers"];
+        let start = Instant::now();
+        let mut cluster = Cluster::start_with(3, 0, &flags);
+        let leader = cluster.leader();
+        let mut idle = cluster.text(leader);
+        assert!(!idle.raw().is_readable_within(Duration::from_secs(3)), "nothing was asked");
+        let log = cluster.terminate(leader).stderr;
+        let sent = log.lines().filter(|line| line.contains(" HEARTBEAT term=")).count();
+        // Two a second; by default it would be forty. Some more confirm the reads of this test.
+        let max = 2 * usize::try_from(start.elapsed().as_secs()).unwrap() + 40;
+        assert!((1..=max).contains(&sent), "{sent} heartbeats, and not up to {max}:\n{log}");
+
+        cluster.start_node(leader);
+        let leader = cluster.leader();
+        let followers = cluster.followers();
+        let start = Instant::now();
+        cluster.pause(leader);
+        until("another leads", || {
+            let leads = |&id: &usize| cluster.node(id).status("role") == "leader";
+            followers.iter().any(leads).then_some(())
+        });
+        // The last heartbeat arrived at most a second earlier.
+        assert!(start.elapsed() >= Duration::from_secs(1), "after {:?}", start.elapsed());
+        cluster.resume(leader);
+    }
 }

@@ -132,49 +132,6 @@ fn a_follower_that_has_not_met_the_old_member_returns_the_refusal_of_the_leader(
 }
 
 #[test]
-fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
-    let mut cluster = Cluster::prepare(3, 0, &[]);
-    cluster.start_node_with(1, &[HOLD, "6"]);
-    cluster.start_node(2);
-    cluster.leader();
-    cluster.start_node(3);
-    for leader in [1, 2] {
-        transfer(&cluster, leader);
-        await_member_versions(&cluster, leader, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
-        assert_eq!(ask(&cluster, 3, &format!("HSET h {leader} v")), ":1");
-        await_member_versions(&cluster, 3, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
-        for (node, command) in [(leader, "IMPORT FLUSHSLOTS 0 1"), (3, "JSON.SET j $ 1")] {
-            let refusal = ask(&cluster, node, command);
-            assert!(
-                refusal.contains("node 1 ") && refusal.contains("holds cluster version 6"),
-                "{refusal}"
-            );
-        }
-        await_version(&cluster, 6);
-    }
-    let [table, note] = status(&cluster);
-    assert_eq!(table.matches(&format!(" {RELEASE}/6\n")).count(), 3, "{table}");
-    assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
-    assert!(note.contains("disables the etcd keyspace, IMPORT, sharding"), "{note}");
-    assert!(note.contains("Memcached, Consul, machines, export --follow"), "{note}");
-    assert!(note.contains("; set it on nodes 2, 3 too"), "{note}");
-
-    restart(&mut cluster, 1, &[]);
-    await_member_versions(&cluster, cluster.leader(), &format!("1:{NEWEST},2:{NEWEST},3:{NEWEST}"));
-    assert_eq!(ask(&cluster, cluster.leader(), "HSET h 3 v"), ":1");
-    await_version(&cluster, NEWEST);
-    assert_eq!(status(&cluster)[1], "");
-
-    // A hold that comes too late changes nothing, even if recovery cannot apply the raise yet.
-    cluster.kill(1);
-    cluster.start_node_with(1, &[HOLD, "3"]);
-    transfer(&cluster, 1);
-    assert_eq!(ask(&cluster, 2, "HSET h 4 v"), ":1");
-    assert!(status(&cluster)[1].contains("3 cannot lower cluster version"));
-    assert!(cluster.terminate(1).stderr.contains("3 cannot lower the version"));
-}
-
-#[test]
 fn a_member_that_was_admitted_before_the_version_rose_is_disconnected() {
     let mut cluster = Cluster::prepare(1, 2, &[]);
     cluster.start_node(2);
@@ -290,21 +247,6 @@ mod previous_release {
         rounds.into_inner()
     }
 
-    #[test]
-    fn an_upgrade_from_0_1_2_under_load_is_undone_repeated_and_released() {
-        undo_repeat_and_release("0.1.2", 8, " 0.1.2\n");
-    }
-
-    #[test]
-    fn an_upgrade_from_0_1_3_under_load_is_undone_repeated_and_released() {
-        undo_repeat_and_release("0.1.3", 9, " 0.1.3/9\n");
-    }
-
-    #[test]
-    fn an_upgrade_from_0_1_4_under_load_is_undone_repeated_and_released() {
-        undo_repeat_and_release("0.1.4", 10, " 0.1.4/10\n");
-    }
-
     /// `row_end` is the end of an old node's row in `kvorum status`.
     fn undo_repeat_and_release(release: &str, held: u16, row_end: &str) {
         let Some(old) = program(&format!("kvorum-{release}"), "kvorum") else { return };
@@ -370,80 +312,6 @@ mod previous_release {
         }
     }
 
-    #[test]
-    fn one_rolling_restart_upgrades_a_cluster_and_splits_it_into_groups() {
-        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
-        let mut machines = Machines::prepare(3, "");
-        let start =
-            |id| Process::start(kvorum_at(Path::new(&old)).args(machines.arguments(id, "")));
-        let mut nodes = [1, 2, 3].map(start);
-        nodes.iter_mut().for_each(|node| _ = node.stdout.wait_for("kvorum ready"));
-        let rounds = under_load(&[1, 2, 3].map(|id| machines.address(id, 1)).join(","), |rounds| {
-            for (id, mut node) in (1..).zip(nodes) {
-                await_rounds(rounds, 20);
-                assert!(node.stop(Signal::TERM).success());
-                let flags = format!("--groups 2 --cluster-listen {}", machines.spare_range(id));
-                machines.run_machine(id, &flags);
-            }
-            for machine in machines.settle()["machines"].as_array().unwrap() {
-                assert_eq!(machine["voters"].to_string(), "[1,2]");
-            }
-            await_rounds(rounds, 20);
-        });
-
-        let map = machines.client().shard_map().unwrap().unwrap();
-        assert!([1, 2].iter().all(|group| !map.slots_of(*group).is_empty()));
-        assert_has_rounds(&machines, rounds);
-    }
-
-    #[test]
-    fn an_upgrade_of_machines_under_load_is_undone_repeated_and_released() {
-        let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
-        let (old, new) = (Some(PathBuf::from(old)), None);
-        let mut machines = Machines::prepare(3, "--groups 2");
-        machines.binary = old.clone();
-        (1..=3).for_each(|id| machines.launch(id, ""));
-        machines.settle();
-        let rounds = under_load(&machines.servers().join(","), |rounds| {
-            let hold = format!("{HOLD} 10");
-            for (binary, flags, version) in [
-                (&new, &*hold, format!(" {RELEASE}/10")),
-                (&old, "", " 0.1.4/10".to_owned()),
-                (&new, &*hold, format!(" {RELEASE}/10")),
-                (&new, "", format!(" {RELEASE}/{NEWEST}")),
-            ] {
-                machines.binary = binary.clone();
-                for id in 1..=3 {
-                    // The next process must read these snapshots, and the log of a crash.
-                    for group in 1..=2 {
-                        machines.run(&format!("snapshot -u {}", machines.address(id, group)));
-                    }
-                    await_rounds(rounds, 10);
-                    if id == 2 {
-                        machines.kill(id)
-                    } else {
-                        machines.terminate(id)
-                    }
-                    machines.run_machine(id, flags);
-                    machines.settle();
-                    await_rounds(rounds, 10);
-                }
-                until(&version, || {
-                    let table = machines.command("status --wide").run().stdout;
-                    (String::from_utf8_lossy(&table).matches(&version).count() == 6).then_some(())
-                });
-            }
-        });
-        assert_has_rounds(&machines, rounds);
-
-        let guard = format!("group-2/segment-DO-NOT-REMOVE-needs-kvorum-{RELEASE}");
-        until("the directory is guarded", || machines.data(1).join(&guard).exists().then_some(()));
-        machines.terminate(1);
-        machines.binary = old;
-        machines.launch(1, "");
-        machines.process(1).stderr.wait_for(&format!("needs-kvorum-{RELEASE}"));
-    }
-
     fn assert_has_rounds(machines: &Machines, rounds: u64) {
         let (client, rounds) = (machines.client(), i64::try_from(rounds).unwrap());
         for count in [["HLEN", "hash"], ["LLEN", "list"], ["XLEN", "stream"]] {
@@ -453,43 +321,192 @@ mod previous_release {
         assert_eq!(client.command(&["DBSIZE"]).unwrap(), Value::Integer(rounds + 6));
     }
 
-    #[test]
-    fn a_relaxed_fsync_takes_effect_at_the_end_of_an_upgrade_from_0_1_4() {
-        let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
-        let mut cluster = Cluster::prepare(3, 0, &["--fsync", "1000"]);
-        (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
-        let rounds = under_load(&cluster.servers(), |rounds| {
-            restart(&mut cluster, 1, &[]);
-            await_rounds(rounds, 20);
-            assert_eq!(cluster.node(1).status("durability"), "always");
-            // The old release must read a log that was written through the page cache.
-            cluster.kill(1);
-            start_old(&mut cluster, 1, &old);
-            for id in 1..=3 {
+    mod programs {
+        use super::*;
+
+        #[test]
+        fn an_upgrade_from_0_1_2_under_load_is_undone_repeated_and_released() {
+            undo_repeat_and_release("0.1.2", 8, " 0.1.2\n");
+        }
+
+        #[test]
+        fn an_upgrade_from_0_1_3_under_load_is_undone_repeated_and_released() {
+            undo_repeat_and_release("0.1.3", 9, " 0.1.3/9\n");
+        }
+
+        #[test]
+        fn an_upgrade_from_0_1_4_under_load_is_undone_repeated_and_released() {
+            undo_repeat_and_release("0.1.4", 10, " 0.1.4/10\n");
+        }
+
+        #[test]
+        fn one_rolling_restart_upgrades_a_cluster_and_splits_it_into_groups() {
+            let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+            let mut machines = Machines::prepare(3, "");
+            let start =
+                |id| Process::start(kvorum_at(Path::new(&old)).args(machines.arguments(id, "")));
+            let mut nodes = [1, 2, 3].map(start);
+            nodes.iter_mut().for_each(|node| _ = node.stdout.wait_for("kvorum ready"));
+            let rounds =
+                under_load(&[1, 2, 3].map(|id| machines.address(id, 1)).join(","), |rounds| {
+                    for (id, mut node) in (1..).zip(nodes) {
+                        await_rounds(rounds, 20);
+                        assert!(node.stop(Signal::TERM).success());
+                        let flags =
+                            format!("--groups 2 --cluster-listen {}", machines.spare_range(id));
+                        machines.run_machine(id, &flags);
+                    }
+                    for machine in machines.settle()["machines"].as_array().unwrap() {
+                        assert_eq!(machine["voters"].to_string(), "[1,2]");
+                    }
+                    await_rounds(rounds, 20);
+                });
+
+            let map = machines.client().shard_map().unwrap().unwrap();
+            assert!([1, 2].iter().all(|group| !map.slots_of(*group).is_empty()));
+            assert_has_rounds(&machines, rounds);
+        }
+
+        #[test]
+        fn an_upgrade_of_machines_under_load_is_undone_repeated_and_released() {
+            let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+            let (old, new) = (Some(PathBuf::from(old)), None);
+            let mut machines = Machines::prepare(3, "--groups 2");
+            machines.binary = old.clone();
+            (1..=3).for_each(|id| machines.launch(id, ""));
+            machines.settle();
+            let rounds = under_load(&machines.servers().join(","), |rounds| {
+                let hold = format!("{HOLD} 10");
+                for (binary, flags, version) in [
+                    (&new, &*hold, format!(" {RELEASE}/10")),
+                    (&old, "", " 0.1.4/10".to_owned()),
+                    (&new, &*hold, format!(" {RELEASE}/10")),
+                    (&new, "", format!(" {RELEASE}/{NEWEST}")),
+                ] {
+                    machines.binary = binary.clone();
+                    for id in 1..=3 {
+                        // The next process must read these snapshots, and the log of a crash.
+                        for group in 1..=2 {
+                            machines.run(&format!("snapshot -u {}", machines.address(id, group)));
+                        }
+                        await_rounds(rounds, 10);
+                        if id == 2 {
+                            machines.kill(id)
+                        } else {
+                            machines.terminate(id)
+                        }
+                        machines.run_machine(id, flags);
+                        machines.settle();
+                        await_rounds(rounds, 10);
+                    }
+                    until(&version, || {
+                        let table = machines.command("status --wide").run().stdout;
+                        (String::from_utf8_lossy(&table).matches(&version).count() == 6)
+                            .then_some(())
+                    });
+                }
+            });
+            assert_has_rounds(&machines, rounds);
+
+            let guard = format!("group-2/segment-DO-NOT-REMOVE-needs-kvorum-{RELEASE}");
+            until("the directory is guarded", || {
+                machines.data(1).join(&guard).exists().then_some(())
+            });
+            machines.terminate(1);
+            machines.binary = old;
+            machines.launch(1, "");
+            machines.process(1).stderr.wait_for(&format!("needs-kvorum-{RELEASE}"));
+        }
+
+        #[test]
+        fn a_relaxed_fsync_takes_effect_at_the_end_of_an_upgrade_from_0_1_4() {
+            let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+            let mut cluster = Cluster::prepare(3, 0, &["--fsync", "1000"]);
+            (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+            let rounds = under_load(&cluster.servers(), |rounds| {
+                restart(&mut cluster, 1, &[]);
                 await_rounds(rounds, 20);
-                restart(&mut cluster, id, &[]);
+                assert_eq!(cluster.node(1).status("durability"), "always");
+                // The old release must read a log that was written through the page cache.
+                cluster.kill(1);
+                start_old(&mut cluster, 1, &old);
+                for id in 1..=3 {
+                    await_rounds(rounds, 20);
+                    restart(&mut cluster, id, &[]);
+                }
+                crate::durability::await_level(&cluster, "relaxed");
+                await_rounds(rounds, 20);
+            });
+            for id in 1..=3 {
+                assert_eq!(ask(&cluster, id, "LLEN list"), format!(":{rounds}"));
             }
-            crate::durability::await_level(&cluster, "relaxed");
-            await_rounds(rounds, 20);
-        });
-        for id in 1..=3 {
-            assert_eq!(ask(&cluster, id, "LLEN list"), format!(":{rounds}"));
+        }
+
+        #[test]
+        fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
+            let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+            let mut cluster = Cluster::prepare(3, 0, &[]);
+            [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+            let leader = cluster.leader();
+            assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
+            start_old(&mut cluster, 3, &old);
+            await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:10"));
+            assert_eq!(ask(&cluster, leader, "HSET h b 2"), ":1");
+            let exit = cluster.terminate(3);
+            assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 10"), "{exit:?}");
+            cluster.start_node(3);
+            assert_eq!(ask(&cluster, 3, "HLEN h"), ":2");
         }
     }
+}
+
+mod slow {
+    use super::*;
 
     #[test]
-    fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
-        let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+    fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
         let mut cluster = Cluster::prepare(3, 0, &[]);
-        [1, 2].into_iter().for_each(|id| cluster.start_node(id));
-        let leader = cluster.leader();
-        assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
-        start_old(&mut cluster, 3, &old);
-        await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:10"));
-        assert_eq!(ask(&cluster, leader, "HSET h b 2"), ":1");
-        let exit = cluster.terminate(3);
-        assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 10"), "{exit:?}");
+        cluster.start_node_with(1, &[HOLD, "6"]);
+        cluster.start_node(2);
+        cluster.leader();
         cluster.start_node(3);
-        assert_eq!(ask(&cluster, 3, "HLEN h"), ":2");
+        for leader in [1, 2] {
+            transfer(&cluster, leader);
+            await_member_versions(&cluster, leader, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
+            assert_eq!(ask(&cluster, 3, &format!("HSET h {leader} v")), ":1");
+            await_member_versions(&cluster, 3, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
+            for (node, command) in [(leader, "IMPORT FLUSHSLOTS 0 1"), (3, "JSON.SET j $ 1")] {
+                let refusal = ask(&cluster, node, command);
+                assert!(
+                    refusal.contains("node 1 ") && refusal.contains("holds cluster version 6"),
+                    "{refusal}"
+                );
+            }
+            await_version(&cluster, 6);
+        }
+        let [table, note] = status(&cluster);
+        assert_eq!(table.matches(&format!(" {RELEASE}/6\n")).count(), 3, "{table}");
+        assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
+        assert!(note.contains("disables the etcd keyspace, IMPORT, sharding"), "{note}");
+        assert!(note.contains("Memcached, Consul, machines, export --follow"), "{note}");
+        assert!(note.contains("; set it on nodes 2, 3 too"), "{note}");
+
+        restart(&mut cluster, 1, &[]);
+        await_member_versions(
+            &cluster,
+            cluster.leader(),
+            &format!("1:{NEWEST},2:{NEWEST},3:{NEWEST}"),
+        );
+        assert_eq!(ask(&cluster, cluster.leader(), "HSET h 3 v"), ":1");
+        await_version(&cluster, NEWEST);
+        assert_eq!(status(&cluster)[1], "");
+
+        // A hold that comes too late changes nothing, even if recovery cannot apply the raise yet.
+        cluster.kill(1);
+        cluster.start_node_with(1, &[HOLD, "3"]);
+        transfer(&cluster, 1);
+        assert_eq!(ask(&cluster, 2, "HSET h 4 v"), ":1");
+        assert!(status(&cluster)[1].contains("3 cannot lower cluster version"));
+        assert!(cluster.terminate(1).stderr.contains("3 cannot lower the version"));
     }
 }

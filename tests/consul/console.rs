@@ -115,19 +115,24 @@ fn an_edit_keeps_the_flags_and_the_holder() {
     assert!(edit(&console).contains("would clear the Consul flags"));
 }
 
-#[test]
-fn the_page_follows_a_check_and_shows_markup_as_text() {
-    let (_server, api, console) = Console::start();
-    register(&api, "<b>wéb", "one");
-    let mut browser = Browser::open(&console.address);
-    let shows = |text| format!("document.getElementById('services').innerText.includes({text:?})");
-    for link in ["nav [data-view=services][href]:not([hidden])", "#services a"] {
-        browser.wait_for(&format!("document.querySelector({link:?})"));
-        browser.value(&format!("document.querySelector({link:?}).click()"));
+mod programs {
+    use super::*;
+
+    #[test]
+    fn the_page_follows_a_check_and_shows_markup_as_text() {
+        let (_server, api, console) = Console::start();
+        register(&api, "<b>wéb", "one");
+        let mut browser = Browser::open(&console.address);
+        let shows =
+            |text| format!("document.getElementById('services').innerText.includes({text:?})");
+        for link in ["nav [data-view=services][href]:not([hidden])", "#services a"] {
+            browser.wait_for(&format!("document.querySelector({link:?})"));
+            browser.value(&format!("document.querySelector({link:?}).click()"));
+        }
+        browser.wait_for(&shows("TTL, 1 h"));
+        assert_eq!(browser.text("services-title"), "Services › <b>wéb");
+        api.put("agent/check/update/one", json!({ "Status": "critical", "Output": "<i>down" }));
+        browser.wait_for(&shows("<i>down"));
+        browser.wait_for(&shows("critical"));
     }
-    browser.wait_for(&shows("TTL, 1 h"));
-    assert_eq!(browser.text("services-title"), "Services › <b>wéb");
-    api.put("agent/check/update/one", json!({ "Status": "critical", "Output": "<i>down" }));
-    browser.wait_for(&shows("<i>down"));
-    browser.wait_for(&shows("critical"));
 }

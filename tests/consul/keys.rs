@@ -141,30 +141,6 @@ fn a_value_may_be_as_large_as_for_other_protocols() {
 }
 
 #[test]
-fn the_largest_transaction_and_its_prefix_have_one_version() {
-    let (_server, api, mut redis) = shared(&[]);
-    let transact = |verb, count| {
-        let all = (0..count).map(|at| operation(verb, &format!("p/{}/{at:05}", at % 2)));
-        api.call("PUT", "txn", all.collect::<Value>()).status
-    };
-    assert_eq!(transact("set", CONSUL_OPERATIONS_MAX), 200);
-    assert_eq!(transact("delete", CONSUL_OPERATIONS_MAX + 1), 413);
-    assert_eq!(transact("delete-tree", CONSUL_TREE_OPERATIONS_MAX + 1), 413);
-    let failing = json!([operation("delete-tree", "p/1"), operation("get", "p/1/00001")]);
-    assert_eq!(api.call("PUT", "txn", failing).status, 409);
-
-    let Value::Array(all) = api.get("kv/p?recurse").json() else { panic!("expected an array") };
-    assert_eq!(all.len(), CONSUL_OPERATIONS_MAX);
-    assert!(all.is_sorted_by_key(|it| it["Key"].as_str()));
-    assert!(all.iter().all(|it| it["ModifyIndex"] == all[0]["ModifyIndex"]));
-    assert_eq!(api.get("kv/p/?keys&separator=/").json(), json!(["p/0/", "p/1/"]));
-    assert_eq!(api.call("DELETE", "kv/p/?recurse", "").json(), true);
-    assert_eq!(ask(&mut redis, "DBSIZE"), ":0");
-    let empty = api.put("txn", json!([operation("get-or-empty", "p")]))["Results"][0]["KV"].take();
-    assert_eq!(json!([empty["Key"], empty["Value"], empty["ModifyIndex"]]), json!(["p", null, 0]));
-}
-
-#[test]
 fn overlapping_trees_see_earlier_operations_with_and_without_an_index() {
     let (_server, api, mut redis) = shared(&[]);
     let operations = [
@@ -353,4 +329,36 @@ fn a_deleted_key_no_longer_protects_its_session() {
     assert_eq!(app.call("PUT", &format!("session/destroy/{holder}"), "").status, 403);
     ask(&mut redis, "DEL lock");
     destroy(&app, &holder);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_largest_transaction_and_its_prefix_have_one_version() {
+        let (_server, api, mut redis) = shared(&[]);
+        let transact = |verb, count| {
+            let all = (0..count).map(|at| operation(verb, &format!("p/{}/{at:05}", at % 2)));
+            api.call("PUT", "txn", all.collect::<Value>()).status
+        };
+        assert_eq!(transact("set", CONSUL_OPERATIONS_MAX), 200);
+        assert_eq!(transact("delete", CONSUL_OPERATIONS_MAX + 1), 413);
+        assert_eq!(transact("delete-tree", CONSUL_TREE_OPERATIONS_MAX + 1), 413);
+        let failing = json!([operation("delete-tree", "p/1"), operation("get", "p/1/00001")]);
+        assert_eq!(api.call("PUT", "txn", failing).status, 409);
+
+        let Value::Array(all) = api.get("kv/p?recurse").json() else { panic!("expected an array") };
+        assert_eq!(all.len(), CONSUL_OPERATIONS_MAX);
+        assert!(all.is_sorted_by_key(|it| it["Key"].as_str()));
+        assert!(all.iter().all(|it| it["ModifyIndex"] == all[0]["ModifyIndex"]));
+        assert_eq!(api.get("kv/p/?keys&separator=/").json(), json!(["p/0/", "p/1/"]));
+        assert_eq!(api.call("DELETE", "kv/p/?recurse", "").json(), true);
+        assert_eq!(ask(&mut redis, "DBSIZE"), ":0");
+        let empty =
+            api.put("txn", json!([operation("get-or-empty", "p")]))["Results"][0]["KV"].take();
+        assert_eq!(
+            json!([empty["Key"], empty["Value"], empty["ModifyIndex"]]),
+            json!(["p", null, 0])
+        );
+    }
 }

@@ -56,74 +56,87 @@ impl Contender<'_> {
     }
 }
 
-#[test]
-fn a_guarded_counter_loses_no_increment_under_kills_pauses_and_canceled_calls() {
-    let (mut cluster, members) = monitored::<3>(&[]);
-    let (api, increments, is_over) = (&members[0].api, &Mutex::default(), &AtomicBool::new(false));
-    api.put("kv/lock", "");
-    api.put("kv/counter", "");
-    std::thread::scope(|scope| {
-        let _stop = SetOnDrop(is_over);
-        for member in members.iter().chain(&members) {
-            let contender = Contender { api: &member.api, increments };
-            scope.spawn(move || {
-                while !is_over.load(Ordering::SeqCst) {
-                    until("the member responds", || contender.contend());
-                }
-            });
-        }
-        let count = || increments.lock().unwrap().len();
-        let await_progress = || {
-            let goal = count() + 8;
-            until("the counter grows", || (count() >= goal).then_some(()));
-        };
-        // The faults hit the leader, and then a follower.
-        for offset in [2, 0] {
-            await_progress();
-            let paused = (cluster.leader() + offset) % 3 + 1;
-            cluster.pause(paused);
-            await_progress();
-            cluster.resume(paused);
-            await_progress();
-            let killed = (cluster.leader() + offset) % 3 + 1;
-            cluster.kill(killed);
-            await_progress();
-            cluster.start_node(killed);
-        }
-    });
-    let mut increments = increments.lock().unwrap();
-    increments.sort_unstable();
-    assert!(
-        increments.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1),
-        "{increments:?}"
-    );
-    assert!(api.get("kv/counter").json()[0]["Flags"].as_u64() >= increments.last().map(|it| it.1));
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn an_outage_fails_the_query_of_a_holder_but_expires_nothing() {
-    const TTL: Duration = Duration::from_secs(6);
-    let (mut cluster, members) = monitored::<3>(&[]);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (member, ttl) = (&members[followers[0] - 1], format!("{TTL:?}"));
-    let api = &member.api;
-    api.put("agent/check/register", json!({ "Name": "alive", "TTL": ttl, "Status": "passing" }));
-    let session = api.session(json!({ "TTL": ttl, "Checks": ["alive"] }));
-    assert_eq!(api.put(&format!("kv/lock?acquire={session}"), ""), true);
-    let [mut query] = member.block(["kv/lock?consistent"]);
-
-    cluster.kill(leader);
-    cluster.kill(followers[1]);
-    let outage = Instant::now();
-    query.assert_next(500, "");
-    while outage.elapsed() < TTL {
-        assert_eq!(api.get("kv/lock").status, 500);
+    #[test]
+    fn a_guarded_counter_loses_no_increment_under_kills_pauses_and_canceled_calls() {
+        let (mut cluster, members) = monitored::<3>(&[]);
+        let (api, increments, is_over) =
+            (&members[0].api, &Mutex::default(), &AtomicBool::new(false));
+        api.put("kv/lock", "");
+        api.put("kv/counter", "");
+        std::thread::scope(|scope| {
+            let _stop = SetOnDrop(is_over);
+            for member in members.iter().chain(&members) {
+                let contender = Contender { api: &member.api, increments };
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::SeqCst) {
+                        until("the member responds", || contender.contend());
+                    }
+                });
+            }
+            let count = || increments.lock().unwrap().len();
+            let await_progress = || {
+                let goal = count() + 8;
+                until("the counter grows", || (count() >= goal).then_some(()));
+            };
+            // The faults hit the leader, and then a follower.
+            for offset in [2, 0] {
+                await_progress();
+                let paused = (cluster.leader() + offset) % 3 + 1;
+                cluster.pause(paused);
+                await_progress();
+                cluster.resume(paused);
+                await_progress();
+                let killed = (cluster.leader() + offset) % 3 + 1;
+                cluster.kill(killed);
+                await_progress();
+                cluster.start_node(killed);
+            }
+        });
+        let mut increments = increments.lock().unwrap();
+        increments.sort_unstable();
+        assert!(
+            increments.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1),
+            "{increments:?}"
+        );
+        assert!(
+            api.get("kv/counter").json()[0]["Flags"].as_u64() >= increments.last().map(|it| it.1)
+        );
     }
-    cluster.start_node(leader);
-    cluster.leader();
-    // The leader names expired timers no later than this write.
-    api.put("kv/other", "");
-    let held = api.get("kv/lock");
-    assert_eq!(held.json()[0]["Session"], session);
-    assert_eq!(api.get(&format!("kv/lock?index={}", held.index)).json()[0].get("Session"), None);
+
+    #[test]
+    fn an_outage_fails_the_query_of_a_holder_but_expires_nothing() {
+        const TTL: Duration = Duration::from_secs(6);
+        let (mut cluster, members) = monitored::<3>(&[]);
+        let (leader, followers) = (cluster.leader(), cluster.followers());
+        let (member, ttl) = (&members[followers[0] - 1], format!("{TTL:?}"));
+        let api = &member.api;
+        api.put(
+            "agent/check/register",
+            json!({ "Name": "alive", "TTL": ttl, "Status": "passing" }),
+        );
+        let session = api.session(json!({ "TTL": ttl, "Checks": ["alive"] }));
+        assert_eq!(api.put(&format!("kv/lock?acquire={session}"), ""), true);
+        let [mut query] = member.block(["kv/lock?consistent"]);
+
+        cluster.kill(leader);
+        cluster.kill(followers[1]);
+        let outage = Instant::now();
+        query.assert_next(500, "");
+        while outage.elapsed() < TTL {
+            assert_eq!(api.get("kv/lock").status, 500);
+        }
+        cluster.start_node(leader);
+        cluster.leader();
+        // The leader names expired timers no later than this write.
+        api.put("kv/other", "");
+        let held = api.get("kv/lock");
+        assert_eq!(held.json()[0]["Session"], session);
+        assert_eq!(
+            api.get(&format!("kv/lock?index={}", held.index)).json()[0].get("Session"),
+            None
+        );
+    }
 }

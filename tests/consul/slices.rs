@@ -51,28 +51,6 @@ fn interrupt(replica: &mut Replica, path: &str, mut change: impl FnMut(&mut Repl
 }
 
 #[test]
-fn a_listing_follows_random_entries() {
-    for mut workload in Workload::all() {
-        let mut replica = Replica::at_version(NEWEST);
-        for path in ["kv/?recurse", "kv/?keys", "kv/?keys&separator=/"].repeat(20) {
-            replica.state.history.set_bytes_max(if workload.rng.random_bool(0.9) {
-                1 << 20
-            } else {
-                0
-            });
-            fill(&mut replica);
-            let (quiet, mut slices) = (workload.rng.random_range(0..=ESTIMATE_SLICES), 0..);
-            let change = |it: &mut _| {
-                if slices.next() >= Some(quiet) {
-                    (0..10).for_each(|_| _ = workload.step(std::slice::from_mut(it)));
-                }
-            };
-            assert!(interrupt(&mut replica, path, change) > quiet);
-        }
-    }
-}
-
-#[test]
 fn a_listing_omits_a_key_that_has_expired_but_is_not_removed() {
     for path in ["kv/?recurse", "kv/?keys&separator=/"] {
         let mut replica = Replica::at_version(NEWEST);
@@ -96,36 +74,6 @@ fn a_listing_ends_although_snapshots_keep_replacing_the_state() {
     interrupt(&mut replica, "kv/?recurse", |replica| {
         replica.call("INCR a");
         install_snapshot(&mut replica.state);
-    });
-}
-
-#[test]
-fn a_listing_catches_up_in_several_slices() {
-    let nothing = |_: &mut Replica| {};
-    let other_entries = |it: &mut Replica| (0..10_000).for_each(|_| _ = it.call("SET z v"));
-    let listed_keys = |it: &mut Replica| _ = it.call(&mset("a", "v"));
-    let changes: [fn(&mut Replica); 3] = [nothing, other_entries, listed_keys];
-    let [least, slices @ ..] = changes.map(|change| {
-        let (mut replica, mut slices) = (Replica::at_version(NEWEST), 0..);
-        replica.state.history.set_bytes_max(64 << 20);
-        fill(&mut replica);
-        interrupt(&mut replica, "kv/?recurse", |it| {
-            if slices.next() == Some(ESTIMATE_SLICES) {
-                change(it);
-            }
-        })
-    });
-    assert!(slices.iter().all(|count| *count >= least + 2), "{least}, {slices:?}");
-}
-
-#[test]
-fn a_listing_ends_although_each_turn_changes_more_than_a_slice() {
-    let (mut replica, mut rounds) = (Replica::at_version(NEWEST), 0..);
-    replica.state.history.set_bytes_max(64 << 20);
-    fill(&mut replica);
-    interrupt(&mut replica, "kv/?recurse", |replica| {
-        replica.call(&mset(&format!("a{}/", rounds.next().unwrap() % 3), "v"));
-        (0..10).for_each(|_| fill(replica));
     });
 }
 
@@ -175,24 +123,6 @@ fn a_read_of_the_catalog_keeps_its_first_version() {
     }
 }
 
-#[test]
-fn long_responses_arrive_while_other_clients_cancel_theirs() {
-    let (_cluster, [member]) = monitored(&[]);
-    let sets = (0..2000).map(|it| json!({ "KV": { "Verb": "set", "Key": format!("k{it}") } }));
-    member.api.put("txn", sets.collect::<Value>());
-    // Each variant has three clients.
-    let paths: [_; 21] = std::array::from_fn(|it| format!("kv/k?keys&variant={}", it % 7));
-    let queries = member.block(paths.each_ref().map(String::as_str));
-    member.api.put("kv/k-new", "");
-    let kept = Vec::from_iter(queries.into_iter().skip(3));
-    let index = member.api.get("kv/k-new").index;
-    for mut query in kept {
-        let answer = query.answer().unwrap();
-        assert_eq!((answer.json().as_array().unwrap().len(), answer.index), (2001, index));
-    }
-    member.await_metric("blocking_queries", 0);
-}
-
 /// Starts a node whose listing has 12 MB, more than a socket holds.
 fn with_long_listing(output_max: &str) -> (Server, Api) {
     let (server, api) = node(&["--client-output-max", output_max, "--fsync=never"]);
@@ -212,45 +142,6 @@ fn begin_listing(api: &Api) -> Pending {
     client
 }
 
-/// The first client reads too slowly for the kernel to report its socket as writable.
-#[test]
-fn long_responses_wait_for_a_slow_client() {
-    let (server, api) = with_long_listing("16mb");
-    let (expected, mut admin) = (api.get("kv/?recurse").body, Resp::connect(server.address()));
-    let (mut slow, mut received) = (begin_listing(&api).0, Vec::new());
-    let readers =
-        [api.clone(), api].map(|api| std::thread::spawn(move || api.get("kv/?recurse").body));
-    let start = Instant::now();
-    until("a stalled client would have been evicted", || {
-        let info = ask(&mut admin, "INFO memory");
-        let buffered = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
-        assert!(buffered.unwrap().parse::<usize>().unwrap() <= 16 << 20);
-        let millis = u64::try_from(start.elapsed().as_millis()).unwrap();
-        (&mut slow).take(100 * millis - received.len() as u64).read_to_end(&mut received).unwrap();
-        (millis > 6000).then_some(())
-    });
-    slow.read_to_end(&mut received).unwrap();
-    assert!(received.ends_with(expected.as_bytes()));
-    assert!(readers.into_iter().all(|it| it.join().unwrap() == expected));
-}
-
-#[test]
-fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
-    let (mut server, api) = with_long_listing("16mb");
-    let stalled = begin_listing(&api);
-    assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
-    let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
-    assert!(server.terminate().stderr.contains(&message));
-}
-
-#[test]
-fn a_smaller_listing_passes_those_of_clients_that_do_not_read() {
-    let (_server, api) = with_long_listing("16mb");
-    let _stalled = begin_listing(&api);
-    let _waiting = [(); 20].map(|()| api.begin("GET", "kv/?recurse", "").unwrap());
-    assert_eq!(api.get("kv/k1?recurse").json().as_array().unwrap().len(), 11);
-}
-
 #[test]
 fn an_oversized_listing_is_refused_without_reading_its_values() {
     let (server, api) = node(&["--client-output-max=4mb", "--spill-everything=true"]);
@@ -267,48 +158,6 @@ fn an_oversized_listing_is_refused_without_reading_its_values() {
     });
     let before = reads();
     assert_eq!((api.get("kv/?recurse").status, reads()), (413, before));
-}
-
-#[test]
-fn watchers_wait_for_memory_when_their_cached_response_grows() {
-    let (_cluster, [member]) = monitored(&["--client-output-max=16mb"]);
-    member.api.put("kv/k", "v".repeat(10_000));
-    member.api.get("kv/k?raw&index=1");
-    let queries = member.block(["kv/k?raw"; 12]);
-    member.api.put("kv/k", "v".repeat(8_000_000));
-    let readers =
-        queries.map(|mut query| std::thread::spawn(move || query.answer().unwrap().body.len()));
-    assert_eq!(readers.map(|it| it.join().unwrap()), [8_000_000; 12]);
-}
-
-#[test]
-fn a_response_over_the_output_limit_is_refused() {
-    let (mut server, api) = with_long_listing("4mb");
-    let requests =
-        ["?recurse", "k1?recurse", "k?keys"].map(|it| format!("GET /v1/kv/{it} HTTP/1.1\r\n\r\n"));
-    let mut client = api.open(&requests.concat()).unwrap();
-    client.assert_next(413, "--client-output-max");
-    client.assert_next(200, "k19");
-    client.assert_next(200, "k89");
-
-    assert_eq!(api.get("kv/?recurse&index=1").status, 413);
-    let mut admin = Resp::connect(server.address());
-    assert!(ask(&mut admin, "CONFIG SET client-output-max 0").contains("at least 1"));
-    assert_eq!(ask(&mut admin, "CONFIG SET client-output-max 64mb"), "+OK");
-    assert_eq!(api.get("kv/?recurse&index=1").status, 200);
-    assert_eq!(server.terminate().stderr.matches("cannot serve /v1/kv/: the response").count(), 1);
-}
-
-#[test]
-fn a_listing_ends_although_other_users_keep_changing() {
-    let (server, api) = with_long_listing("1gb");
-    let (mut admin, mut names) = (Resp::connect(server.address()), 0..10_000);
-    let listing = std::thread::spawn(move || api.get("kv/?recurse").status);
-    while !listing.is_finished() {
-        let name = names.next().expect("the listing ends");
-        assert_eq!(ask(&mut admin, &format!("ACL SETUSER other reset ~{name}")), "+OK");
-    }
-    assert_eq!(listing.join().unwrap(), 200);
 }
 
 #[test]
@@ -345,5 +194,166 @@ fn a_change_of_permissions_applies_to_the_keys_that_a_listing_has_read() {
         let counts =
             answers.map(|it| (it.status != 403).then(|| it.json().as_array().unwrap().len()));
         assert_eq!(counts, [count, Some(602), count], "{rules}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_listing_follows_random_entries() {
+        for mut workload in Workload::all() {
+            let mut replica = Replica::at_version(NEWEST);
+            for path in ["kv/?recurse", "kv/?keys", "kv/?keys&separator=/"].repeat(20) {
+                replica.state.history.set_bytes_max(if workload.rng.random_bool(0.9) {
+                    1 << 20
+                } else {
+                    0
+                });
+                fill(&mut replica);
+                let (quiet, mut slices) = (workload.rng.random_range(0..=ESTIMATE_SLICES), 0..);
+                let change = |it: &mut _| {
+                    if slices.next() >= Some(quiet) {
+                        (0..10).for_each(|_| _ = workload.step(std::slice::from_mut(it)));
+                    }
+                };
+                assert!(interrupt(&mut replica, path, change) > quiet);
+            }
+        }
+    }
+
+    #[test]
+    fn a_listing_catches_up_in_several_slices() {
+        let nothing = |_: &mut Replica| {};
+        let other_entries = |it: &mut Replica| (0..10_000).for_each(|_| _ = it.call("SET z v"));
+        let listed_keys = |it: &mut Replica| _ = it.call(&mset("a", "v"));
+        let changes: [fn(&mut Replica); 3] = [nothing, other_entries, listed_keys];
+        let [least, slices @ ..] = changes.map(|change| {
+            let (mut replica, mut slices) = (Replica::at_version(NEWEST), 0..);
+            replica.state.history.set_bytes_max(64 << 20);
+            fill(&mut replica);
+            interrupt(&mut replica, "kv/?recurse", |it| {
+                if slices.next() == Some(ESTIMATE_SLICES) {
+                    change(it);
+                }
+            })
+        });
+        assert!(slices.iter().all(|count| *count >= least + 2), "{least}, {slices:?}");
+    }
+
+    #[test]
+    fn a_listing_ends_although_each_turn_changes_more_than_a_slice() {
+        let (mut replica, mut rounds) = (Replica::at_version(NEWEST), 0..);
+        replica.state.history.set_bytes_max(64 << 20);
+        fill(&mut replica);
+        interrupt(&mut replica, "kv/?recurse", |replica| {
+            replica.call(&mset(&format!("a{}/", rounds.next().unwrap() % 3), "v"));
+            (0..10).for_each(|_| fill(replica));
+        });
+    }
+
+    #[test]
+    fn long_responses_arrive_while_other_clients_cancel_theirs() {
+        let (_cluster, [member]) = monitored(&[]);
+        let sets = (0..2000).map(|it| json!({ "KV": { "Verb": "set", "Key": format!("k{it}") } }));
+        member.api.put("txn", sets.collect::<Value>());
+        // Each variant has three clients.
+        let paths: [_; 21] = std::array::from_fn(|it| format!("kv/k?keys&variant={}", it % 7));
+        let queries = member.block(paths.each_ref().map(String::as_str));
+        member.api.put("kv/k-new", "");
+        let kept = Vec::from_iter(queries.into_iter().skip(3));
+        let index = member.api.get("kv/k-new").index;
+        for mut query in kept {
+            let answer = query.answer().unwrap();
+            assert_eq!((answer.json().as_array().unwrap().len(), answer.index), (2001, index));
+        }
+        member.await_metric("blocking_queries", 0);
+    }
+
+    /// The first client reads too slowly for the kernel to report its socket as writable.
+    #[test]
+    fn long_responses_wait_for_a_slow_client() {
+        let (server, api) = with_long_listing("16mb");
+        let (expected, mut admin) = (api.get("kv/?recurse").body, Resp::connect(server.address()));
+        let (mut slow, mut received) = (begin_listing(&api).0, Vec::new());
+        let readers =
+            [api.clone(), api].map(|api| std::thread::spawn(move || api.get("kv/?recurse").body));
+        let start = Instant::now();
+        until("a stalled client would have been evicted", || {
+            let info = ask(&mut admin, "INFO memory");
+            let buffered = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
+            assert!(buffered.unwrap().parse::<usize>().unwrap() <= 16 << 20);
+            let millis = u64::try_from(start.elapsed().as_millis()).unwrap();
+            (&mut slow)
+                .take(100 * millis - received.len() as u64)
+                .read_to_end(&mut received)
+                .unwrap();
+            (millis > 6000).then_some(())
+        });
+        slow.read_to_end(&mut received).unwrap();
+        assert!(received.ends_with(expected.as_bytes()));
+        assert!(readers.into_iter().all(|it| it.join().unwrap() == expected));
+    }
+
+    #[test]
+    fn a_client_that_does_not_read_loses_its_memory_to_one_that_waits() {
+        let (mut server, api) = with_long_listing("16mb");
+        let stalled = begin_listing(&api);
+        assert_eq!(api.get("kv/?recurse").json().as_array().unwrap().len(), 90);
+        let message = format!("{}: closed", stalled.0.get_ref().local_addr().unwrap());
+        assert!(server.terminate().stderr.contains(&message));
+    }
+
+    #[test]
+    fn a_smaller_listing_passes_those_of_clients_that_do_not_read() {
+        let (_server, api) = with_long_listing("16mb");
+        let _stalled = begin_listing(&api);
+        let _waiting = [(); 20].map(|()| api.begin("GET", "kv/?recurse", "").unwrap());
+        assert_eq!(api.get("kv/k1?recurse").json().as_array().unwrap().len(), 11);
+    }
+
+    #[test]
+    fn watchers_wait_for_memory_when_their_cached_response_grows() {
+        let (_cluster, [member]) = monitored(&["--client-output-max=16mb"]);
+        member.api.put("kv/k", "v".repeat(10_000));
+        member.api.get("kv/k?raw&index=1");
+        let queries = member.block(["kv/k?raw"; 12]);
+        member.api.put("kv/k", "v".repeat(8_000_000));
+        let readers =
+            queries.map(|mut query| std::thread::spawn(move || query.answer().unwrap().body.len()));
+        assert_eq!(readers.map(|it| it.join().unwrap()), [8_000_000; 12]);
+    }
+
+    #[test]
+    fn a_response_over_the_output_limit_is_refused() {
+        let (mut server, api) = with_long_listing("4mb");
+        let requests = ["?recurse", "k1?recurse", "k?keys"]
+            .map(|it| format!("GET /v1/kv/{it} HTTP/1.1\r\n\r\n"));
+        let mut client = api.open(&requests.concat()).unwrap();
+        client.assert_next(413, "--client-output-max");
+        client.assert_next(200, "k19");
+        client.assert_next(200, "k89");
+
+        assert_eq!(api.get("kv/?recurse&index=1").status, 413);
+        let mut admin = Resp::connect(server.address());
+        assert!(ask(&mut admin, "CONFIG SET client-output-max 0").contains("at least 1"));
+        assert_eq!(ask(&mut admin, "CONFIG SET client-output-max 64mb"), "+OK");
+        assert_eq!(api.get("kv/?recurse&index=1").status, 200);
+        assert_eq!(
+            server.terminate().stderr.matches("cannot serve /v1/kv/: the response").count(),
+            1
+        );
+    }
+
+    #[test]
+    fn a_listing_ends_although_other_users_keep_changing() {
+        let (server, api) = with_long_listing("1gb");
+        let (mut admin, mut names) = (Resp::connect(server.address()), 0..10_000);
+        let listing = std::thread::spawn(move || api.get("kv/?recurse").status);
+        while !listing.is_finished() {
+            let name = names.next().expect("the listing ends");
+            assert_eq!(ask(&mut admin, &format!("ACL SETUSER other reset ~{name}")), "+OK");
+        }
+        assert_eq!(listing.join().unwrap(), 200);
     }
 }

@@ -65,36 +65,6 @@ fn memcached_clients_see_half_of_the_flags_and_keep_all() {
 }
 
 #[test]
-fn exports_have_the_flags_and_backups_have_everything() {
-    let ((server, api), temp) = (node(&[]), tempfile::tempdir().unwrap());
-    let (at, session) = (temp.path().display(), api.session(json!({ "TTL": "1h" })));
-    api.put(&format!("kv/k?flags={}&acquire={session}", u64::MAX), "v");
-    register(&api);
-    let state =
-        |api: &Api| ["kv/k", "session/list", "health/service/web"].map(|it| api.get(it).json());
-    let (before, omits) = (state(&api), "omits Consul's catalog");
-    run(&server, &format!("backup {at}/backup"), 0, &["keys=1 ", "consul_records="]);
-    run(&server, &format!("export --include-leased {at}/lines"), 0, &[omits]);
-    redis(&server, "ACL SETUSER nightly on >pw %R~* +export");
-    let mut named = kvorum();
-    named.env("KVORUM_PASSWORD", "pw").args(["--servers", server.address(), "--user", "nightly"]);
-    check(named.args(["export", "-"]).run(), 0, &[omits, r#""key":"k""#]);
-    run(&server, &format!("export --from {at}/backup -"), 0, &[omits]);
-    run(&server, &format!("export --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
-    for (line, part) in
-        [(format!("import {at}/lines"), ""), (format!("recover {at}/backup"), "Consul's catalog")]
-    {
-        redis(&server, "FLUSHALL");
-        run(&server, &line, 0, &[part]);
-        assert_eq!(api.get("kv/k").json()[0]["Flags"], u64::MAX);
-    }
-    run(&server, &format!("restore {at}/backup --data {at}/data"), 0, &[]);
-    let api = Api::at(&free_address());
-    let _copy = Server::start_in(&temp.path().join("data"), &["--consul-listen", &api.address]);
-    assert_eq!(state(&api), before);
-}
-
-#[test]
 fn a_deleted_tree_is_found_in_the_log_and_recovered() {
     let (api, temp) = (Api::at(&free_address()), tempfile::tempdir().unwrap());
     let (server, data) =
@@ -114,36 +84,6 @@ fn a_deleted_tree_is_found_in_the_log_and_recovered() {
     let version = found.split(' ').find_map(|it| it.strip_prefix("to_version=")).unwrap();
     run(&server, &format!("recover {data} --to-version {version}"), 0, &[]);
     assert_eq!(api.get("kv/app/k").json()[0]["Flags"], 1_u64 << 32);
-}
-
-#[test]
-fn only_a_forced_move_divides_the_keys_and_it_leaves_the_catalog() {
-    let [api, other] = [(); 2].map(|()| Api::at(&free_address()));
-    let mut store = Store::start_with(&[1], &["--consul-listen", &api.address]);
-    let used = Group::launch(1, &["--consul-listen", &other.address]);
-    used.leader();
-    other.put("catalog/register", json!({ "Node": "a", "Address": "a.test" }));
-    assert!(used.shard_status(1).holds_data);
-    let second = store.push(Group::launch(1, &[]));
-    store.group(second).leader();
-    store.join(second);
-    api.put("kv/k", "v");
-    check(store.try_shard(&["balance", "--yes"]), 2, &["--consul-listen"]);
-    store.move_slots("0", second);
-    for (method, path) in
-        [("GET", "kv/k"), ("GET", "kv/?keys"), ("PUT", "kv/k"), ("DELETE", "kv/?recurse")]
-    {
-        let answer = api.call(method, path, "");
-        assert!(answer.body.contains("cannot be divided"), "{method} {path}: {answer:?}");
-    }
-    let moved = crate::support::store::keys_in("0", "k").next().unwrap();
-    let answer = api.call("PUT", &format!("kv/{moved}"), "");
-    assert!(answer.body.contains("cannot be divided"), "{answer:?}");
-    register(&api);
-    assert_eq!(api.get("catalog/services").json(), json!({ "web": [] }));
-    store.move_slots("0", 1);
-    assert_eq!(api.get("kv/k?raw").body, "v");
-    check(store.try_shard(&["move", "0", "--to", "2", "--yes"]), 2, &["--consul-listen"]);
 }
 
 #[test]
@@ -224,5 +164,75 @@ fn an_export_does_not_warn_about_sessions_that_have_ended() {
             output.status.success() && !text.contains("Consul") && !text.contains("consul_records"),
             "{text}"
         );
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn exports_have_the_flags_and_backups_have_everything() {
+        let ((server, api), temp) = (node(&[]), tempfile::tempdir().unwrap());
+        let (at, session) = (temp.path().display(), api.session(json!({ "TTL": "1h" })));
+        api.put(&format!("kv/k?flags={}&acquire={session}", u64::MAX), "v");
+        register(&api);
+        let state =
+            |api: &Api| ["kv/k", "session/list", "health/service/web"].map(|it| api.get(it).json());
+        let (before, omits) = (state(&api), "omits Consul's catalog");
+        run(&server, &format!("backup {at}/backup"), 0, &["keys=1 ", "consul_records="]);
+        run(&server, &format!("export --include-leased {at}/lines"), 0, &[omits]);
+        redis(&server, "ACL SETUSER nightly on >pw %R~* +export");
+        let mut named = kvorum();
+        named.env("KVORUM_PASSWORD", "pw").args([
+            "--servers",
+            server.address(),
+            "--user",
+            "nightly",
+        ]);
+        check(named.args(["export", "-"]).run(), 0, &[omits, r#""key":"k""#]);
+        run(&server, &format!("export --from {at}/backup -"), 0, &[omits]);
+        run(&server, &format!("export --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
+        for (line, part) in [
+            (format!("import {at}/lines"), ""),
+            (format!("recover {at}/backup"), "Consul's catalog"),
+        ] {
+            redis(&server, "FLUSHALL");
+            run(&server, &line, 0, &[part]);
+            assert_eq!(api.get("kv/k").json()[0]["Flags"], u64::MAX);
+        }
+        run(&server, &format!("restore {at}/backup --data {at}/data"), 0, &[]);
+        let api = Api::at(&free_address());
+        let _copy = Server::start_in(&temp.path().join("data"), &["--consul-listen", &api.address]);
+        assert_eq!(state(&api), before);
+    }
+
+    #[test]
+    fn only_a_forced_move_divides_the_keys_and_it_leaves_the_catalog() {
+        let [api, other] = [(); 2].map(|()| Api::at(&free_address()));
+        let mut store = Store::start_with(&[1], &["--consul-listen", &api.address]);
+        let used = Group::launch(1, &["--consul-listen", &other.address]);
+        used.leader();
+        other.put("catalog/register", json!({ "Node": "a", "Address": "a.test" }));
+        assert!(used.shard_status(1).holds_data);
+        let second = store.push(Group::launch(1, &[]));
+        store.group(second).leader();
+        store.join(second);
+        api.put("kv/k", "v");
+        check(store.try_shard(&["balance", "--yes"]), 2, &["--consul-listen"]);
+        store.move_slots("0", second);
+        for (method, path) in
+            [("GET", "kv/k"), ("GET", "kv/?keys"), ("PUT", "kv/k"), ("DELETE", "kv/?recurse")]
+        {
+            let answer = api.call(method, path, "");
+            assert!(answer.body.contains("cannot be divided"), "{method} {path}: {answer:?}");
+        }
+        let moved = crate::support::store::keys_in("0", "k").next().unwrap();
+        let answer = api.call("PUT", &format!("kv/{moved}"), "");
+        assert!(answer.body.contains("cannot be divided"), "{answer:?}");
+        register(&api);
+        assert_eq!(api.get("catalog/services").json(), json!({ "web": [] }));
+        store.move_slots("0", 1);
+        assert_eq!(api.get("kv/k?raw").body, "v");
+        check(store.try_shard(&["move", "0", "--to", "2", "--yes"]), 2, &["--consul-listen"]);
     }
 }

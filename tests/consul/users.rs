@@ -23,59 +23,6 @@ fn add_user(admin: &mut Resp, api: &Api, name: &str, rules: &str) -> Api {
 }
 
 #[test]
-fn a_token_authenticates_one_request_and_appears_in_no_log() {
-    let directory = tempfile::tempdir().unwrap();
-    let audit = directory.path().join("audit");
-    let (mut server, api) =
-        node(&["--log-level=debug", "--audit-reads", "--audit-log-file", audit.to_str().unwrap()]);
-    assert_eq!(api.put("kv/other?token=s3cret:unused", ""), true);
-    let mut admin = Resp::connect(server.address());
-    set_user(&mut admin, "admin on nopass +@all");
-    assert_eq!(ask(&mut admin, "AUTH admin any"), "+OK");
-    set_user(&mut admin, "app on >s3cret:app ~app +@all");
-    set_user(&mut admin, "default >s3cret:default");
-
-    let mut client = api.open("").unwrap();
-    for (target, header, status, part) in [
-        ("app", "X-Consul-Token: app:s3cret:app", 200, "true"),
-        ("app", "Accept: */*", 403, "USER:PASSWORD"),
-        ("other", "X-Consul-Token: s3cret:default", 200, "true"),
-        ("other", "Authorization: Bearer app:s3cret:app", 403, "this use of \"other\""),
-        ("app", "Authorization: Bearer app:s3cret:app", 200, "true"),
-        ("app?token=app%3As3cret:app", "Accept: */*", 200, "true"),
-        ("app?token=app:s3cret", "Accept: */*", 403, "ACL not found"),
-        ("app", "X-Consul-Token: s3cret:wrong", 403, "ACL not found"),
-    ] {
-        client.send(&format!("PUT /v1/kv/{target} HTTP/1.1\r\n{header}\r\n\r\n"));
-        client.assert_next(status, part);
-    }
-    assert_eq!(api.put("kv/app?token=app:s3cret:app", "v".repeat(100_000)), true);
-    assert_eq!(
-        ["status/leader", "acl/tokens", "agent/self"].map(|it| api.get(it).status),
-        [200, 401, 403]
-    );
-
-    api.call(
-        "PUT",
-        "txn?token=app:s3cret:app",
-        json!([{ "KV": { "Verb": "get", "Key": "private" } }]),
-    );
-    let denials = ask(&mut admin, "ACL LOG");
-    let (log, audit) = (server.terminate().stderr, std::fs::read_to_string(audit).unwrap());
-    for words in [
-        ["app", "token", "DENIED"],
-        ["app", "other", "DENIED"],
-        ["txn", "private", "DENIED"],
-        ["default", "other", "consul"],
-    ] {
-        assert!(audit.lines().any(|line| words.iter().all(|it| line.contains(it))), "{audit}");
-    }
-    for text in [denials, log, audit] {
-        assert!(text.contains("app") && !text.contains("s3cret"), "{text}");
-    }
-}
-
-#[test]
 fn a_rejected_token_is_checked_once_if_no_authentication_is_required() {
     let (server, api) = node(&[]);
     let mut admin = Resp::connect(server.address());
@@ -266,4 +213,65 @@ fn no_change_of_the_catalog_ends_the_lock_of_another_user() {
     assert_eq!(app.put(&format!("kv/app2?acquire={}", app.session(&checks)), ""), true);
     assert_eq!(vault.put(&format!("session/destroy/{session}"), ""), true);
     vault.put("agent/service/deregister/vault", "");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_token_authenticates_one_request_and_appears_in_no_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let audit = directory.path().join("audit");
+        let (mut server, api) = node(&[
+            "--log-level=debug",
+            "--audit-reads",
+            "--audit-log-file",
+            audit.to_str().unwrap(),
+        ]);
+        assert_eq!(api.put("kv/other?token=s3cret:unused", ""), true);
+        let mut admin = Resp::connect(server.address());
+        set_user(&mut admin, "admin on nopass +@all");
+        assert_eq!(ask(&mut admin, "AUTH admin any"), "+OK");
+        set_user(&mut admin, "app on >s3cret:app ~app +@all");
+        set_user(&mut admin, "default >s3cret:default");
+
+        let mut client = api.open("").unwrap();
+        for (target, header, status, part) in [
+            ("app", "X-Consul-Token: app:s3cret:app", 200, "true"),
+            ("app", "Accept: */*", 403, "USER:PASSWORD"),
+            ("other", "X-Consul-Token: s3cret:default", 200, "true"),
+            ("other", "Authorization: Bearer app:s3cret:app", 403, "this use of \"other\""),
+            ("app", "Authorization: Bearer app:s3cret:app", 200, "true"),
+            ("app?token=app%3As3cret:app", "Accept: */*", 200, "true"),
+            ("app?token=app:s3cret", "Accept: */*", 403, "ACL not found"),
+            ("app", "X-Consul-Token: s3cret:wrong", 403, "ACL not found"),
+        ] {
+            client.send(&format!("PUT /v1/kv/{target} HTTP/1.1\r\n{header}\r\n\r\n"));
+            client.assert_next(status, part);
+        }
+        assert_eq!(api.put("kv/app?token=app:s3cret:app", "v".repeat(100_000)), true);
+        assert_eq!(
+            ["status/leader", "acl/tokens", "agent/self"].map(|it| api.get(it).status),
+            [200, 401, 403]
+        );
+
+        api.call(
+            "PUT",
+            "txn?token=app:s3cret:app",
+            json!([{ "KV": { "Verb": "get", "Key": "private" } }]),
+        );
+        let denials = ask(&mut admin, "ACL LOG");
+        let (log, audit) = (server.terminate().stderr, std::fs::read_to_string(audit).unwrap());
+        for words in [
+            ["app", "token", "DENIED"],
+            ["app", "other", "DENIED"],
+            ["txn", "private", "DENIED"],
+            ["default", "other", "consul"],
+        ] {
+            assert!(audit.lines().any(|line| words.iter().all(|it| line.contains(it))), "{audit}");
+        }
+        for text in [denials, log, audit] {
+            assert!(text.contains("app") && !text.contains("s3cret"), "{text}");
+        }
+    }
 }

@@ -511,25 +511,29 @@ fn follow(log: &mut LogState, record: &Record) {
     continues.expect("a record that can come next");
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1000))]
+mod slow {
+    use super::*;
 
-    #[test]
-    fn every_history_matches_the_model(steps in prop::collection::vec(step(), 1..250)) {
-        let mut world = World::new();
-        world.settle();
-        for step in &steps {
-            world.take(step);
-        }
-        world.settle();
-    }
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    #[test]
-    fn a_first_boot_may_be_interrupted_anywhere(steps in prop::collection::vec(step(), 1..60)) {
-        let mut world = World::new();
-        for step in &steps {
-            world.take(step);
+        #[test]
+        fn every_history_matches_the_model(steps in prop::collection::vec(step(), 1..250)) {
+            let mut world = World::new();
+            world.settle();
+            for step in &steps {
+                world.take(step);
+            }
+            world.settle();
         }
-        world.settle();
+
+        #[test]
+        fn a_first_boot_may_be_interrupted_anywhere(steps in prop::collection::vec(step(), 1..60)) {
+            let mut world = World::new();
+            for step in &steps {
+                world.take(step);
+            }
+            world.settle();
+        }
     }
 }

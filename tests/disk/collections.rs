@@ -116,41 +116,6 @@ fn fields_that_expired_after_a_backup_are_not_exported_from_it() {
 }
 
 #[test]
-fn a_large_collection_takes_several_lines_and_may_exceed_the_value_limit() {
-    let (source, target) = (Setup::new(&[]), Setup::new(&["--value-bytes-max", "4096"]));
-    let elements = push_large_list(&connect(source.server.address()));
-    let text = source.output("export -");
-    assert!(text.lines().count() > 2);
-    let (_, without_first) = text.split_once('\n').unwrap();
-    assert!(target.import(without_first).contains("does not continue the previous line"));
-    for _ in 0..2 {
-        assert_eq!(target.import(&text), "imported 1 pairs\n");
-        assert!(large_list(&target.server) == elements);
-    }
-}
-
-#[test]
-fn backup_restore_and_the_log_tools_handle_a_large_collection() {
-    let mut setup = Setup::new(&[]);
-    let client = connect(setup.server.address());
-    let mut elements = push_large_list(&client);
-    assert!(setup.output("backup backup").contains("keys=1 "));
-    client.list_at("large").push(ListEnd::Back, "skipped").unwrap();
-    let skipped = client.command(&["VERSION", "large"]).unwrap().as_integer().unwrap();
-    client.list_at("large").push(ListEnd::Back, "kept").unwrap();
-    setup.server.terminate();
-    let data = setup.server.data().display();
-    assert!(setup.output(&format!("wal dump {data}")).contains("skipped"));
-
-    let restored = |name| large_list(&Server::start_in(&setup.directory.path().join(name), &[]));
-    setup.output("restore backup --data first");
-    assert!(restored("first") == elements);
-    setup.output(&format!("restore {data} --data second --skip-entry {skipped}"));
-    elements.push(b"kept".into());
-    assert!(restored("second") == elements);
-}
-
-#[test]
 fn a_stream_of_many_pieces_survives_backup_and_restore() {
     const FILL: &str =
         "for i = 1, 3000 do redis.call('XADD', 's', '*', 'f', ('v'):rep(i % 300)) end
@@ -172,33 +137,6 @@ fn a_stream_of_many_pieces_survives_backup_and_restore() {
             [&setup.server, &restored].map(|it| connect(it.address()).command(&info).unwrap());
         assert!(before == after, "{key}");
     }
-}
-
-#[test]
-fn a_repaired_member_regains_a_large_collection() {
-    let mut cluster = Cluster::start(3);
-    let elements = push_large_list(&connect(&cluster.servers()));
-    let (id, servers) = (cluster.followers()[0], cluster.servers());
-    let data = cluster.data(id);
-    cluster.wait_until_applied(&[1, 2, 3]);
-    assert!(run(&data, &servers, "snapshot").status.success());
-    cluster.terminate(id);
-    // Damage both the snapshot and the log that it covers.
-    for path in fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path()) {
-        let mut bytes = fs::read(&path).unwrap();
-        if let Some(byte) = bytes.get_mut(100_000).filter(|byte| **byte != 0) {
-            *byte ^= 4;
-            fs::write(path, bytes).unwrap();
-        }
-    }
-    let output = run(&data, &servers, "repair --data .");
-    assert!(output.status.success(), "{output:?}");
-    cluster.start_node(id);
-    cluster.wait_until_applied(&[1, 2, 3]);
-    let export = run(&data, cluster.address(id), "export -").stdout;
-    let lines = serde_json::Deserializer::from_slice(&export).into_iter::<serde_json::Value>();
-    let exported = lines.flat_map(|line| line.unwrap()["list"].as_array().unwrap().clone());
-    assert!(exported.map(|element| element.as_str().unwrap().as_bytes().to_vec()).eq(elements));
 }
 
 /// Sends the requests of the command line whose newest cluster version is 3.
@@ -317,39 +255,45 @@ fn large_arrays_are_changed_in_place_and_replayed() {
 mod previous_release {
     use super::*;
 
-    #[test]
-    fn release_0_1_2_gets_only_backups_that_it_can_restore() {
-        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
-        let setup = Setup::new(&[]);
-        let backup = |name: &str| {
-            let mut command = Command::new(&old);
-            command.args(["backup", name, "--servers", setup.server.address()]);
-            command.current_dir(&setup.directory).run()
-        };
-        setup.output("cli XADD s 1 f v");
-        setup.output("cli XGROUP CREATE s g 0");
-        setup.output("cli XREADGROUP GROUP g c STREAMS s >");
-        let mut client = Resp::connect(setup.server.address());
-        client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
-        client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
-        assert!(client.next().starts_with(':'));
-        assert!(backup("old").status.success());
-        setup.output("snapshot verify old");
-        let bytes = fs::read(setup.directory.path().join("old")).unwrap();
-        let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
-        assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
+    mod programs {
+        use super::*;
 
-        client.ask(&["RPUSH", "large", &"x".repeat(17 << 20)]);
-        assert!(String::from_utf8_lossy(&backup("large").stderr).contains("upgrade the command"));
-        client.ask(&["DEL", "large"]);
+        #[test]
+        fn release_0_1_2_gets_only_backups_that_it_can_restore() {
+            let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+            let setup = Setup::new(&[]);
+            let backup = |name: &str| {
+                let mut command = Command::new(&old);
+                command.args(["backup", name, "--servers", setup.server.address()]);
+                command.current_dir(&setup.directory).run()
+            };
+            setup.output("cli XADD s 1 f v");
+            setup.output("cli XGROUP CREATE s g 0");
+            setup.output("cli XREADGROUP GROUP g c STREAMS s >");
+            let mut client = Resp::connect(setup.server.address());
+            client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
+            client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
+            assert!(client.next().starts_with(':'));
+            assert!(backup("old").status.success());
+            setup.output("snapshot verify old");
+            let bytes = fs::read(setup.directory.path().join("old")).unwrap();
+            let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
+            assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
 
-        setup.output("cli XNACK s g FAIL IDS 1 1-0");
-        let refused = backup("released");
-        let message = String::from_utf8_lossy(&refused.stderr);
-        assert!(
-            !refused.status.success() && message.contains("upgrade the command line"),
-            "{message}"
-        );
+            client.ask(&["RPUSH", "large", &"x".repeat(17 << 20)]);
+            assert!(
+                String::from_utf8_lossy(&backup("large").stderr).contains("upgrade the command")
+            );
+            client.ask(&["DEL", "large"]);
+
+            setup.output("cli XNACK s g FAIL IDS 1 1-0");
+            let refused = backup("released");
+            let message = String::from_utf8_lossy(&refused.stderr);
+            assert!(
+                !refused.status.success() && message.contains("upgrade the command line"),
+                "{message}"
+            );
+        }
     }
 }
 
@@ -365,4 +309,71 @@ fn a_released_entry_has_no_consumer_after_an_import() {
     let setup = Setup::new(&[]);
     assert_eq!(setup.import(line), "imported 1 pairs\n");
     assert_eq!(setup.output("export -"), line);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_large_collection_takes_several_lines_and_may_exceed_the_value_limit() {
+        let (source, target) = (Setup::new(&[]), Setup::new(&["--value-bytes-max", "4096"]));
+        let elements = push_large_list(&connect(source.server.address()));
+        let text = source.output("export -");
+        assert!(text.lines().count() > 2);
+        let (_, without_first) = text.split_once('\n').unwrap();
+        assert!(target.import(without_first).contains("does not continue the previous line"));
+        for _ in 0..2 {
+            assert_eq!(target.import(&text), "imported 1 pairs\n");
+            assert!(large_list(&target.server) == elements);
+        }
+    }
+
+    #[test]
+    fn backup_restore_and_the_log_tools_handle_a_large_collection() {
+        let mut setup = Setup::new(&[]);
+        let client = connect(setup.server.address());
+        let mut elements = push_large_list(&client);
+        assert!(setup.output("backup backup").contains("keys=1 "));
+        client.list_at("large").push(ListEnd::Back, "skipped").unwrap();
+        let skipped = client.command(&["VERSION", "large"]).unwrap().as_integer().unwrap();
+        client.list_at("large").push(ListEnd::Back, "kept").unwrap();
+        setup.server.terminate();
+        let data = setup.server.data().display();
+        assert!(setup.output(&format!("wal dump {data}")).contains("skipped"));
+
+        let restored =
+            |name| large_list(&Server::start_in(&setup.directory.path().join(name), &[]));
+        setup.output("restore backup --data first");
+        assert!(restored("first") == elements);
+        setup.output(&format!("restore {data} --data second --skip-entry {skipped}"));
+        elements.push(b"kept".into());
+        assert!(restored("second") == elements);
+    }
+
+    #[test]
+    fn a_repaired_member_regains_a_large_collection() {
+        let mut cluster = Cluster::start(3);
+        let elements = push_large_list(&connect(&cluster.servers()));
+        let (id, servers) = (cluster.followers()[0], cluster.servers());
+        let data = cluster.data(id);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        assert!(run(&data, &servers, "snapshot").status.success());
+        cluster.terminate(id);
+        // Damage both the snapshot and the log that it covers.
+        for path in fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path()) {
+            let mut bytes = fs::read(&path).unwrap();
+            if let Some(byte) = bytes.get_mut(100_000).filter(|byte| **byte != 0) {
+                *byte ^= 4;
+                fs::write(path, bytes).unwrap();
+            }
+        }
+        let output = run(&data, &servers, "repair --data .");
+        assert!(output.status.success(), "{output:?}");
+        cluster.start_node(id);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        let export = run(&data, cluster.address(id), "export -").stdout;
+        let lines = serde_json::Deserializer::from_slice(&export).into_iter::<serde_json::Value>();
+        let exported = lines.flat_map(|line| line.unwrap()["list"].as_array().unwrap().clone());
+        assert!(exported.map(|element| element.as_str().unwrap().as_bytes().to_vec()).eq(elements));
+    }
 }

@@ -369,21 +369,6 @@ fn an_import_fails_if_its_temporary_key_disappears() {
 }
 
 #[test]
-fn an_export_that_is_cut_off_within_a_collection_is_not_imported() {
-    let (source, target) = (Server::start(&[]), Server::start(&[]));
-    let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
-    (0..40).for_each(|n| drop(ask(&mut redis, &format!("HSET large {n} {value}"))));
-    let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
-    assert!(text.lines().all(|line| line.contains(r#","total":40,"#)));
-    let (cut, _) = text.trim_end().rsplit_once('\n').unwrap();
-    assert!(import(&target, "", cut).contains(" of 40 elements"));
-    assert_eq!(lines(&target, "export -"), [""; 0]);
-    // A released command line does not ask for the field, and its import would reject it.
-    let first = ask(&mut redis, "EXPORT BEGIN; EXPORT NEXT");
-    assert!(first.contains(r#""offset":0,"hash""#));
-}
-
-#[test]
 fn streams_survive_an_export_and_an_import() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let mut redis = Resp::connect(source.address());
@@ -437,19 +422,41 @@ fn a_stream_keeps_its_idempotent_ids() {
     }
 }
 
-#[test]
-fn a_large_stream_takes_several_lines_and_loses_only_pending_entries_that_were_deleted() {
-    let (source, target) = (Server::start(&[]), Server::start(&[]));
-    let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
-    (1..=40).for_each(|n| drop(ask(&mut redis, &format!("XADD s {n}-0 f {value}"))));
-    ask(&mut redis, "XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 3 STREAMS s >; XDEL s 2-0");
-    let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
-    assert!(text.lines().count() > 1);
-    assert_eq!(import(&target, "", &text), "imported 1 pairs\n");
-    let mut copy = Resp::connect(target.address());
-    assert!(ask(&mut copy, "XRANGE s - +") == ask(&mut redis, "XRANGE s - +"));
-    ask(&mut redis, "XACK s g 2-0");
-    for command in ["XINFO GROUPS s", "XPENDING s g"] {
-        assert_eq!(ask(&mut copy, command), ask(&mut redis, command));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_export_that_is_cut_off_within_a_collection_is_not_imported() {
+        let (source, target) = (Server::start(&[]), Server::start(&[]));
+        let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
+        (0..40).for_each(|n| drop(ask(&mut redis, &format!("HSET large {n} {value}"))));
+        let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+        assert!(text.lines().all(|line| line.contains(r#","total":40,"#)));
+        let (cut, _) = text.trim_end().rsplit_once('\n').unwrap();
+        assert!(import(&target, "", cut).contains(" of 40 elements"));
+        assert_eq!(lines(&target, "export -"), [""; 0]);
+        // A released command line does not ask for the field, and its import would reject it.
+        let first = ask(&mut redis, "EXPORT BEGIN; EXPORT NEXT");
+        assert!(first.contains(r#""offset":0,"hash""#));
+    }
+
+    #[test]
+    fn a_large_stream_takes_several_lines_and_loses_only_pending_entries_that_were_deleted() {
+        let (source, target) = (Server::start(&[]), Server::start(&[]));
+        let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
+        (1..=40).for_each(|n| drop(ask(&mut redis, &format!("XADD s {n}-0 f {value}"))));
+        ask(
+            &mut redis,
+            "XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 3 STREAMS s >; XDEL s 2-0",
+        );
+        let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+        assert!(text.lines().count() > 1);
+        assert_eq!(import(&target, "", &text), "imported 1 pairs\n");
+        let mut copy = Resp::connect(target.address());
+        assert!(ask(&mut copy, "XRANGE s - +") == ask(&mut redis, "XRANGE s - +"));
+        ask(&mut redis, "XACK s g 2-0");
+        for command in ["XINFO GROUPS s", "XPENDING s g"] {
+            assert_eq!(ask(&mut copy, command), ask(&mut redis, command));
+        }
     }
 }

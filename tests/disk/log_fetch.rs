@@ -169,60 +169,6 @@ fn gaps_are_fetched_from_any_of_their_indexes_and_recovered() {
 }
 
 #[test]
-fn every_valid_batch_is_found_and_no_leftover_in_random_histories() {
-    for seed in 0..60 {
-        println!("seed {seed}");
-        let mut rng = StdRng::seed_from_u64(seed);
-        let disk = MemoryDisk::new();
-        let mut log = Log::on(&disk);
-        let mut fetcher = Fetcher::new(disk.handle());
-        let mut followers = [1, 1, 1];
-        for _ in 0..300 {
-            match rng.random_range(0..20) {
-                0 => log.enter_term(),
-                1..=2 if !log.batches.is_empty() => {
-                    let count = rng.random_range(1..=log.batches.len().min(12));
-                    let cut = log.truncate(count);
-                    log.enter_term();
-                    // A later leader may resend truncated batches, after other records.
-                    if rng.random_bool(0.5) {
-                        if rng.random_bool(0.5) {
-                            log.batch(1, 10);
-                            log.truncate(1);
-                            log.enter_term();
-                        }
-                        let back = rng.random_range(0..=cut.len());
-                        cut.into_iter().take(back).for_each(|batch| log.again(batch));
-                    }
-                    // Truncated batches were uncommitted, and so were never fetched.
-                    let next = log.end().index.0 + 1;
-                    followers.iter_mut().for_each(|follower| *follower = next.min(*follower));
-                }
-                _ => log.batch(rng.random_range(1..5), rng.random_range(0..3000)),
-            }
-            if rng.random_bool(0.6) {
-                log.sync();
-            }
-            if log.writer.durable() < log.writer.staged() {
-                continue;
-            }
-            let next = log.end().index.0 + 1;
-            let bytes_max = rng.random_range(0..20_000);
-            for (number, follower) in (2..).zip(&mut followers) {
-                if rng.random_bool(0.3) && *follower < next {
-                    let fetch = fetch(&log.batches, number, *follower, next, bytes_max);
-                    *follower = check(&mut fetcher, &log.batches, &fetch);
-                }
-            }
-            // A reader with random positions and limits.
-            let from = rng.random_range(1..=next);
-            let end = rng.random_range(from..=next);
-            check(&mut fetcher, &log.batches, &fetch(&log.batches, 9, from, end, bytes_max));
-        }
-    }
-}
-
-#[test]
 fn a_batch_that_comes_back_after_a_truncation_is_found() {
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
@@ -437,10 +383,68 @@ fn follow_beside_a_writer(directory: &Path, direct_io: bool) {
     assert!(answers > 10, "{answers} answers");
 }
 
-#[test]
-fn fetches_keep_up_with_a_concurrent_writer() {
-    for direct_io in [true, false] {
-        let temp = tempfile::tempdir().unwrap();
-        follow_beside_a_writer(temp.path(), direct_io);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_valid_batch_is_found_and_no_leftover_in_random_histories() {
+        for seed in 0..60 {
+            println!("seed {seed}");
+            let mut rng = StdRng::seed_from_u64(seed);
+            let disk = MemoryDisk::new();
+            let mut log = Log::on(&disk);
+            let mut fetcher = Fetcher::new(disk.handle());
+            let mut followers = [1, 1, 1];
+            for _ in 0..300 {
+                match rng.random_range(0..20) {
+                    0 => log.enter_term(),
+                    1..=2 if !log.batches.is_empty() => {
+                        let count = rng.random_range(1..=log.batches.len().min(12));
+                        let cut = log.truncate(count);
+                        log.enter_term();
+                        // A later leader may resend truncated batches, after other records.
+                        if rng.random_bool(0.5) {
+                            if rng.random_bool(0.5) {
+                                log.batch(1, 10);
+                                log.truncate(1);
+                                log.enter_term();
+                            }
+                            let back = rng.random_range(0..=cut.len());
+                            cut.into_iter().take(back).for_each(|batch| log.again(batch));
+                        }
+                        // Truncated batches were uncommitted, and so were never fetched.
+                        let next = log.end().index.0 + 1;
+                        followers.iter_mut().for_each(|follower| *follower = next.min(*follower));
+                    }
+                    _ => log.batch(rng.random_range(1..5), rng.random_range(0..3000)),
+                }
+                if rng.random_bool(0.6) {
+                    log.sync();
+                }
+                if log.writer.durable() < log.writer.staged() {
+                    continue;
+                }
+                let next = log.end().index.0 + 1;
+                let bytes_max = rng.random_range(0..20_000);
+                for (number, follower) in (2..).zip(&mut followers) {
+                    if rng.random_bool(0.3) && *follower < next {
+                        let fetch = fetch(&log.batches, number, *follower, next, bytes_max);
+                        *follower = check(&mut fetcher, &log.batches, &fetch);
+                    }
+                }
+                // A reader with random positions and limits.
+                let from = rng.random_range(1..=next);
+                let end = rng.random_range(from..=next);
+                check(&mut fetcher, &log.batches, &fetch(&log.batches, 9, from, end, bytes_max));
+            }
+        }
+    }
+
+    #[test]
+    fn fetches_keep_up_with_a_concurrent_writer() {
+        for direct_io in [true, false] {
+            let temp = tempfile::tempdir().unwrap();
+            follow_beside_a_writer(temp.path(), direct_io);
+        }
     }
 }

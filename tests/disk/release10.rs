@@ -92,16 +92,6 @@ fn a_node_opens_its_directory_and_keeps_its_database_limits() {
 }
 
 #[test]
-fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
-    for flags in [&TIERING[..], &[]] {
-        let data = unpack("tiered");
-        let server = Server::start_in(data.path(), flags);
-        assert_serves(&server);
-        assert_cold_values(&server);
-    }
-}
-
-#[test]
 fn the_old_value_files_are_replaced() {
     let data = unpack("tiered");
     let (old, flags) = (links(data.path()), [&TIERING[..], &["--spill-everything=true"]].concat());
@@ -155,5 +145,19 @@ fn a_backup_and_an_archive_are_restored() {
         let data = directory.path().join("data");
         succeeds(kvorum().arg("restore").arg(source).arg("--data").arg(&data).args(flags));
         assert_serves(&Server::start_in(&data, &[]));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
+        for flags in [&TIERING[..], &[]] {
+            let data = unpack("tiered");
+            let server = Server::start_in(data.path(), flags);
+            assert_serves(&server);
+            assert_cold_values(&server);
+        }
     }
 }

@@ -88,35 +88,6 @@ fn restore(source: &Path, flags: &[&str]) -> (TempDir, PathBuf) {
     (directory, data)
 }
 
-#[test]
-fn a_node_opens_its_directory() {
-    assert_serves(unpack("node").path(), &[], "node");
-}
-
-#[test]
-fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
-    for flags in [&["--resident-max", "16mb"][..], &[]] {
-        let data = unpack("tiered");
-        let server = assert_serves(data.path(), flags, "tiered");
-        let mut client = Resp::connect(server.address());
-        ask(&mut client, "SELECT 5");
-        assert_eq!(ask(&mut client, "DBSIZE"), ":240");
-        for (digit, number) in (1..=6).flat_map(|digit| (1..=40).map(move |it| (digit, it))) {
-            let expected = format!("$100000 {}", digit.to_string().repeat(100_000));
-            assert!(ask(&mut client, &format!("GET cold{digit}:{number}")) == expected);
-        }
-    }
-}
-
-#[test]
-fn a_machine_opens_the_directories_of_its_groups() {
-    let mut machines = Machines::prepare(1, "--groups 3");
-    unpack_into("machine", &machines.data(1));
-    machines.launch(1, "");
-    machines.settle();
-    assert_export(&machines.address(1, 1), "machine");
-}
-
 /// The root raises its cluster version after it has announced itself, and before the others join.
 #[test]
 fn the_groups_of_a_restored_machine_join() {
@@ -145,4 +116,37 @@ fn an_archive_is_restored_to_its_last_two_versions() {
     assert_serves(&data, &[], "node");
     let (_directory, data) = restore(archive.path(), &["--to-version", "68"]);
     assert_eq!(Server::start_in(&data, &[]).text().ask("GET archived"), "VALUE later");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_node_opens_its_directory() {
+        assert_serves(unpack("node").path(), &[], "node");
+    }
+
+    #[test]
+    fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
+        for flags in [&["--resident-max", "16mb"][..], &[]] {
+            let data = unpack("tiered");
+            let server = assert_serves(data.path(), flags, "tiered");
+            let mut client = Resp::connect(server.address());
+            ask(&mut client, "SELECT 5");
+            assert_eq!(ask(&mut client, "DBSIZE"), ":240");
+            for (digit, number) in (1..=6).flat_map(|digit| (1..=40).map(move |it| (digit, it))) {
+                let expected = format!("$100000 {}", digit.to_string().repeat(100_000));
+                assert!(ask(&mut client, &format!("GET cold{digit}:{number}")) == expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_machine_opens_the_directories_of_its_groups() {
+        let mut machines = Machines::prepare(1, "--groups 3");
+        unpack_into("machine", &machines.data(1));
+        machines.launch(1, "");
+        machines.settle();
+        assert_export(&machines.address(1, 1), "machine");
+    }
 }

@@ -58,24 +58,6 @@ fn assert_reported(exit: &Exit, cause: &str, entry: &str) {
 }
 
 #[test]
-fn every_kind_of_crash_names_the_entry_also_during_replay() {
-    for (kind, cause) in [("panic", "panic"), ("abort", "SIGABRT"), ("overflow", "SIGSEGV")] {
-        let temp = tempfile::tempdir().unwrap();
-        let start = |flags| Server::try_start_under(&crashing(kind), temp.path(), flags);
-        let mut server = start(&[]).unwrap();
-        let mut client = connect_as_ada(server.address(), "+@all");
-        let index = server.status_number("last") + 1;
-        client.send(&["INCR", "seeded-crash"]);
-        let exit = server.wait();
-        assert_reported(&exit, cause, &format!("index={index} command=incr user=ada"));
-        assert_eq!(exit.stderr.contains("overflowed its stack"), kind == "overflow", "{exit:?}");
-        let exit = start(&["--log-format", "json"]).err().expect("the replay crashes");
-        assert_reported(&exit, cause, &format!("index={index} command=incr user=(unknown)"));
-        assert!(exit.stderr.contains(r#""message":"crashed"#), "{exit:?}");
-    }
-}
-
-#[test]
 fn aborting_a_node_names_the_entry_that_hangs() {
     let temp = tempfile::tempdir().unwrap();
     let mut server = Server::try_start_under(&crashing("hang"), temp.path(), &[]).unwrap();
@@ -107,37 +89,6 @@ fn restore_cluster(source: &Path, temp: &Path, flags: &[&str]) -> (Cluster, Stri
     (cluster, output)
 }
 
-/// The procedure of docs/failures.md.
-#[test]
-fn a_cluster_that_an_entry_has_crashed_is_restored_without_the_entry() {
-    let place = || Place { under: crashing("overflow"), ..Place::free() };
-    let mut old = Cluster::prepare_at(vec![place(), place(), place()], 3, &[]);
-    (1..=3).for_each(|id| old.start_node(id));
-    let leader = old.leader();
-    let mut client = connect_as_ada(old.address(leader), "-flushall");
-    assert_eq!(client.ask(&["SET", "before", "1"]), ["+OK "]);
-    let index = (old.node(leader).status_number("last") + 1).to_string();
-    client.send(&["EVAL", "redis.call('SET', KEYS[1], 1)", "1", "seeded-crash"]);
-    let entry = format!("index={index} command=eval user=ada");
-    assert_reported(&old.wait_for_end(leader), "SIGSEGV", &entry);
-    // The followers elect one of them, which commits the entry.
-    let followers: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
-    let has_crashed = |id: &&usize| std::net::TcpStream::connect(old.address(**id)).is_err();
-    let crashed =
-        *crate::support::until("a follower crashes", || followers.iter().find(has_crashed));
-    assert_reported(&old.wait_for_end(crashed), "SIGSEGV", &entry);
-
-    // The former leader may lack the entry: two followers commit it without the leader's disk.
-    let (temp, source) = (tempfile::tempdir().unwrap(), old.data(crashed));
-    fails(&["restore", text(&source), "--data", text(&temp.path().join("new1"))], &entry);
-    let (new, output) = restore_cluster(&source, temp.path(), &["--skip-entry", &index]);
-    assert!(output.contains(&format!(": skipped: {entry}\n")), "{output}");
-    let mut client = new.text(new.leader());
-    assert_eq!(client.ask("GET before"), "VALUE 1");
-    assert_eq!(client.ask("GET seeded-crash"), "NOT_FOUND");
-    assert_eq!(client.ask("SET after 1"), "OK");
-}
-
 #[test]
 fn only_the_named_entries_are_skipped_and_they_must_be_in_the_log() {
     let temp = tempfile::tempdir().unwrap();
@@ -164,36 +115,6 @@ fn only_the_named_entries_are_skipped_and_they_must_be_in_the_log() {
 fn version(server: &Server, key: &str) -> u64 {
     let reply = server.text().ask(&format!("VERSION {key}"));
     reply.strip_prefix("VERSION ").expect("a version").parse().expect("a number")
-}
-
-#[test]
-fn versions_after_a_restore_are_higher_than_those_after_the_backup() {
-    let temp = tempfile::tempdir().unwrap();
-    let backup = temp.path().join("backup");
-    let mut old = Server::start(&[]);
-    assert_eq!(old.text().ask("SET kept 1"), "OK");
-    let kept = version(&old, "kept");
-    succeeds(&["backup", "--servers", old.address(), text(&backup)]);
-    old.terminate();
-
-    let (new, _) = restore_cluster(&backup, temp.path(), &[]);
-    assert_eq!(new.text(new.leader()).ask("SET k 1"), "OK");
-    let versions = [1, 2, 3].map(|id| [version(new.node(id), "kept"), version(new.node(id), "k")]);
-    assert_eq!(versions, [[kept, versions[0][1]]; 3]);
-    assert!(versions[0][1] > kept + 1_000_000_000_000, "{versions:?}");
-
-    for (source, margin) in [(&*backup, 0), (old.data(), 5000)] {
-        let data = temp.path().join(format!("margin{margin}"));
-        let restore = ["restore", text(source), "--data", text(&data), "--version-margin"];
-        fails(&[&restore[..], &[&u64::MAX.to_string()]].concat(), "give a margin of at most");
-        succeeds(&[&restore[..], &[&margin.to_string()]].concat());
-        let mut restored = Server::start_in(&data, &[]);
-        assert_eq!(restored.text().ask("SET k 1"), "OK");
-        assert!(restored.text().ask("SNAPSHOT").starts_with("SNAPSHOT index="));
-        restored.kill();
-        restored.start_again();
-        assert!((1..100).contains(&(version(&restored, "k") - kept - margin)));
-    }
 }
 
 /// Each start records the hash secret again, which makes the replay rehash the snapshot's keys.
@@ -255,4 +176,92 @@ fn a_search_explains_a_command_without_a_point_to_restore() {
     let first_snapshot = files.filter(|path| text(path).ends_with(".kv")).min().unwrap();
     std::fs::remove_file(first_snapshot).unwrap();
     assert_eq!(mentions(), [true; 2]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_crash_names_the_entry_also_during_replay() {
+        for (kind, cause) in [("panic", "panic"), ("abort", "SIGABRT"), ("overflow", "SIGSEGV")] {
+            let temp = tempfile::tempdir().unwrap();
+            let start = |flags| Server::try_start_under(&crashing(kind), temp.path(), flags);
+            let mut server = start(&[]).unwrap();
+            let mut client = connect_as_ada(server.address(), "+@all");
+            let index = server.status_number("last") + 1;
+            client.send(&["INCR", "seeded-crash"]);
+            let exit = server.wait();
+            assert_reported(&exit, cause, &format!("index={index} command=incr user=ada"));
+            assert_eq!(
+                exit.stderr.contains("overflowed its stack"),
+                kind == "overflow",
+                "{exit:?}"
+            );
+            let exit = start(&["--log-format", "json"]).err().expect("the replay crashes");
+            assert_reported(&exit, cause, &format!("index={index} command=incr user=(unknown)"));
+            assert!(exit.stderr.contains(r#""message":"crashed"#), "{exit:?}");
+        }
+    }
+
+    /// The procedure of docs/failures.md.
+    #[test]
+    fn a_cluster_that_an_entry_has_crashed_is_restored_without_the_entry() {
+        let place = || Place { under: crashing("overflow"), ..Place::free() };
+        let mut old = Cluster::prepare_at(vec![place(), place(), place()], 3, &[]);
+        (1..=3).for_each(|id| old.start_node(id));
+        let leader = old.leader();
+        let mut client = connect_as_ada(old.address(leader), "-flushall");
+        assert_eq!(client.ask(&["SET", "before", "1"]), ["+OK "]);
+        let index = (old.node(leader).status_number("last") + 1).to_string();
+        client.send(&["EVAL", "redis.call('SET', KEYS[1], 1)", "1", "seeded-crash"]);
+        let entry = format!("index={index} command=eval user=ada");
+        assert_reported(&old.wait_for_end(leader), "SIGSEGV", &entry);
+        // The followers elect one of them, which commits the entry.
+        let followers: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
+        let has_crashed = |id: &&usize| std::net::TcpStream::connect(old.address(**id)).is_err();
+        let crashed =
+            *crate::support::until("a follower crashes", || followers.iter().find(has_crashed));
+        assert_reported(&old.wait_for_end(crashed), "SIGSEGV", &entry);
+
+        // The former leader may lack the entry: two followers commit it without the leader's disk.
+        let (temp, source) = (tempfile::tempdir().unwrap(), old.data(crashed));
+        fails(&["restore", text(&source), "--data", text(&temp.path().join("new1"))], &entry);
+        let (new, output) = restore_cluster(&source, temp.path(), &["--skip-entry", &index]);
+        assert!(output.contains(&format!(": skipped: {entry}\n")), "{output}");
+        let mut client = new.text(new.leader());
+        assert_eq!(client.ask("GET before"), "VALUE 1");
+        assert_eq!(client.ask("GET seeded-crash"), "NOT_FOUND");
+        assert_eq!(client.ask("SET after 1"), "OK");
+    }
+
+    #[test]
+    fn versions_after_a_restore_are_higher_than_those_after_the_backup() {
+        let temp = tempfile::tempdir().unwrap();
+        let backup = temp.path().join("backup");
+        let mut old = Server::start(&[]);
+        assert_eq!(old.text().ask("SET kept 1"), "OK");
+        let kept = version(&old, "kept");
+        succeeds(&["backup", "--servers", old.address(), text(&backup)]);
+        old.terminate();
+
+        let (new, _) = restore_cluster(&backup, temp.path(), &[]);
+        assert_eq!(new.text(new.leader()).ask("SET k 1"), "OK");
+        let versions =
+            [1, 2, 3].map(|id| [version(new.node(id), "kept"), version(new.node(id), "k")]);
+        assert_eq!(versions, [[kept, versions[0][1]]; 3]);
+        assert!(versions[0][1] > kept + 1_000_000_000_000, "{versions:?}");
+
+        for (source, margin) in [(&*backup, 0), (old.data(), 5000)] {
+            let data = temp.path().join(format!("margin{margin}"));
+            let restore = ["restore", text(source), "--data", text(&data), "--version-margin"];
+            fails(&[&restore[..], &[&u64::MAX.to_string()]].concat(), "give a margin of at most");
+            succeeds(&[&restore[..], &[&margin.to_string()]].concat());
+            let mut restored = Server::start_in(&data, &[]);
+            assert_eq!(restored.text().ask("SET k 1"), "OK");
+            assert!(restored.text().ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+            restored.kill();
+            restored.start_again();
+            assert!((1..100).contains(&(version(&restored, "k") - kept - margin)));
+        }
+    }
 }

@@ -26,28 +26,6 @@ fn name_of(info: &SnapshotInfo) -> String {
 }
 
 #[test]
-fn a_snapshot_equals_the_state_at_its_index_for_any_threads_and_slices() {
-    for (keys, value_bytes, slice_bytes) in
-        [(0, 0, 1), (1, 10, 1), (2000, 100, 999), (9000, 1500, 40_000), (300, 200_000, 1 << 20)]
-    {
-        let disk = MemoryDisk::new();
-        let mut living = Living::new(keys, value_bytes);
-        let (head, expected) = (living.head(), living.contents());
-        let info = living.write_snapshot(disk.handle(), slice_bytes).unwrap();
-        assert_eq!(snapshot::list(&disk).unwrap(), std::slice::from_ref(&info));
-        assert!(keys < 2 || living.contents() != expected, "it has gone on meanwhile");
-        for threads in [1, 2, 3, 16] {
-            let (found_head, found) = load(&disk, &info, threads).unwrap();
-            assert_eq!(found_head, head);
-            assert!(found == expected, "{keys} keys, {threads} threads");
-        }
-        let summary = snapshot::verify(&disk, &name_of(&info), Some(CLUSTER)).unwrap();
-        assert_eq!((summary.index, summary.bytes), (head.end.index, info.bytes));
-        assert_eq!((summary.keys, summary.sessions), (head.keys, 3));
-    }
-}
-
-#[test]
 fn the_output_of_a_reader_reproduces_the_snapshot() {
     let (disk, info) = small();
     let name = name_of(&info);
@@ -71,25 +49,6 @@ fn the_output_of_a_reader_reproduces_the_snapshot() {
     assert_eq!((kinds, reader.offset()), ([1, 1], info.bytes));
     writer.finish().unwrap();
     assert_eq!(other.contents(&name), disk.contents(&name));
-}
-
-#[test]
-fn a_flipped_bit_anywhere_is_refused() {
-    let (disk, info) = small();
-    let name = name_of(&info);
-    let good = disk.contents(&name);
-    for at in 0..good.len() {
-        let mut bytes = good.clone();
-        bytes[at] ^= 1 << (at % 8);
-        disk.tamper(&name, bytes);
-        let verified = snapshot::verify(&disk, &name, Some(CLUSTER)).map(|_| ());
-        let loaded = load(&disk, &info, 2).map(|_| ());
-        let [Err(verified), Err(loaded)] = [verified, loaded] else { panic!("byte {at}") };
-        let (verified, loaded) = (verified.to_string(), loaded.to_string());
-        assert!(verified.contains(&name) && !verified.contains('\n'), "{verified}");
-        let is_body = loaded.contains("checksum") || loaded.contains("not a kvorum snapshot");
-        assert!(is_body || loaded == verified, "{loaded}; {verified}");
-    }
 }
 
 #[test]
@@ -226,27 +185,6 @@ fn a_wrong_version_cluster_or_index_is_reported() {
     assert!(matches!(error, SnapshotError::Version { found: 9, .. }), "{error}");
 }
 
-#[test]
-fn strays_larger_than_a_chunk_are_divided() {
-    let disk = MemoryDisk::new();
-    let mut living = Living::new(12, 0);
-    (0..12).for_each(|key| living.set(key, 8 << 20));
-    let (head, expected) = (living.head(), living.contents());
-    living.state.store.begin_walk(head.end.index);
-    (0..12).for_each(|key| living.delete(key));
-    let mut writer = SnapshotWriter::create(disk.handle(), CLUSTER, &head).unwrap();
-    let (sessions_count, sessions) = encoded_sessions(&living.state);
-    writer.sessions(sessions_count, &sessions).unwrap();
-    let (mut count, mut strays) = (0, Vec::new());
-    while let Some((items, bytes)) = living.state.store.take_strays() {
-        count += items;
-        strays.extend_from_slice(&bytes);
-    }
-    writer.items(count, &strays).unwrap();
-    let info = writer.finish().unwrap();
-    assert!(load(&disk, &info, 2).unwrap().1 == expected);
-}
-
 /// After a failed directory sync, the rename may not be durable.
 #[test]
 fn a_snapshot_is_discarded_if_the_directory_sync_fails() {
@@ -351,4 +289,70 @@ fn verify_describes_a_snapshot_or_its_damage() {
     refused(with(&[7; 10_000]), "not a kvorum snapshot");
     refused(temp.path(), "not a kvorum snapshot");
     refused(&temp.path().join("nothing"), "check the path");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_equals_the_state_at_its_index_for_any_threads_and_slices() {
+        for (keys, value_bytes, slice_bytes) in
+            [(0, 0, 1), (1, 10, 1), (2000, 100, 999), (9000, 1500, 40_000), (300, 200_000, 1 << 20)]
+        {
+            let disk = MemoryDisk::new();
+            let mut living = Living::new(keys, value_bytes);
+            let (head, expected) = (living.head(), living.contents());
+            let info = living.write_snapshot(disk.handle(), slice_bytes).unwrap();
+            assert_eq!(snapshot::list(&disk).unwrap(), std::slice::from_ref(&info));
+            assert!(keys < 2 || living.contents() != expected, "it has gone on meanwhile");
+            for threads in [1, 2, 3, 16] {
+                let (found_head, found) = load(&disk, &info, threads).unwrap();
+                assert_eq!(found_head, head);
+                assert!(found == expected, "{keys} keys, {threads} threads");
+            }
+            let summary = snapshot::verify(&disk, &name_of(&info), Some(CLUSTER)).unwrap();
+            assert_eq!((summary.index, summary.bytes), (head.end.index, info.bytes));
+            assert_eq!((summary.keys, summary.sessions), (head.keys, 3));
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_anywhere_is_refused() {
+        let (disk, info) = small();
+        let name = name_of(&info);
+        let good = disk.contents(&name);
+        for at in 0..good.len() {
+            let mut bytes = good.clone();
+            bytes[at] ^= 1 << (at % 8);
+            disk.tamper(&name, bytes);
+            let verified = snapshot::verify(&disk, &name, Some(CLUSTER)).map(|_| ());
+            let loaded = load(&disk, &info, 2).map(|_| ());
+            let [Err(verified), Err(loaded)] = [verified, loaded] else { panic!("byte {at}") };
+            let (verified, loaded) = (verified.to_string(), loaded.to_string());
+            assert!(verified.contains(&name) && !verified.contains('\n'), "{verified}");
+            let is_body = loaded.contains("checksum") || loaded.contains("not a kvorum snapshot");
+            assert!(is_body || loaded == verified, "{loaded}; {verified}");
+        }
+    }
+
+    #[test]
+    fn strays_larger_than_a_chunk_are_divided() {
+        let disk = MemoryDisk::new();
+        let mut living = Living::new(12, 0);
+        (0..12).for_each(|key| living.set(key, 8 << 20));
+        let (head, expected) = (living.head(), living.contents());
+        living.state.store.begin_walk(head.end.index);
+        (0..12).for_each(|key| living.delete(key));
+        let mut writer = SnapshotWriter::create(disk.handle(), CLUSTER, &head).unwrap();
+        let (sessions_count, sessions) = encoded_sessions(&living.state);
+        writer.sessions(sessions_count, &sessions).unwrap();
+        let (mut count, mut strays) = (0, Vec::new());
+        while let Some((items, bytes)) = living.state.store.take_strays() {
+            count += items;
+            strays.extend_from_slice(&bytes);
+        }
+        writer.items(count, &strays).unwrap();
+        let info = writer.finish().unwrap();
+        assert!(load(&disk, &info, 2).unwrap().1 == expected);
+    }
 }

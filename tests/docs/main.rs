@@ -257,22 +257,6 @@ fn is_ours(name: &std::ffi::OsStr) -> bool {
 /// Its programs need the libraries of `tests/install --all`.
 const FIRST_PROGRAM: &str = "docs/first-program.md";
 
-#[test]
-fn the_commands_run_as_written() {
-    let pages = Vec::from_iter(pages().into_iter().filter(|it| it.path != FIRST_PROGRAM));
-    let mut scripts = Vec::from_iter(pages.iter().filter_map(|it| Some((it.script()?, Some(it)))));
-    // The manual only links to this example.
-    let nightly = format!("{PRELUDE}{NODE}nightly\nkvorum get result | grep 'under token'\n");
-    scripts.push((nightly, None));
-    run_all(&scripts);
-}
-
-#[test]
-fn the_first_programs_run_as_written() {
-    let page = pages().into_iter().find(|it| it.path == FIRST_PROGRAM).expect("it exists");
-    run_all(&[(page.script().expect("it has programs"), Some(&page))]);
-}
-
 /// Runs scripts, and compares their output with that on their pages.
 fn run_all(scripts: &[(String, Option<&Page>)]) {
     if let Err(reason) = support::try_tool("unshare", &[&ISOLATED[..], &["true"]].concat()) {
@@ -359,4 +343,29 @@ fn pages_that_any_file_names_exist() {
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn the_first_programs_run_as_written() {
+        let page = pages().into_iter().find(|it| it.path == FIRST_PROGRAM).expect("it exists");
+        run_all(&[(page.script().expect("it has programs"), Some(&page))]);
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_commands_run_as_written() {
+        let pages = Vec::from_iter(pages().into_iter().filter(|it| it.path != FIRST_PROGRAM));
+        let mut scripts =
+            Vec::from_iter(pages.iter().filter_map(|it| Some((it.script()?, Some(it)))));
+        // The manual only links to this example.
+        let nightly = format!("{PRELUDE}{NODE}nightly\nkvorum get result | grep 'under token'\n");
+        scripts.push((nightly, None));
+        run_all(&scripts);
+    }
 }

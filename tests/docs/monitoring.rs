@@ -63,37 +63,44 @@ fn promtool(arguments: &[&str]) {
     assert!(output.status.success(), "promtool {arguments:?}: {printed}");
 }
 
-#[test]
-fn prometheus_accepts_the_alerts() {
-    let rules = root().join("docs/prometheus-alerts.yml");
-    promtool(&["check", "rules", rules.to_str().expect("UTF-8")]);
-}
+mod programs {
+    use super::*;
 
-#[test]
-fn alerts_fire_when_they_should() {
-    let cases = root().join("tests/docs/alerts.yml");
-    promtool(&["test", "rules", cases.to_str().expect("UTF-8")]);
-}
+    #[test]
+    fn prometheus_accepts_the_alerts() {
+        let rules = root().join("docs/prometheus-alerts.yml");
+        promtool(&["check", "rules", rules.to_str().expect("UTF-8")]);
+    }
 
-/// Wraps each query in a rule, so that promtool parses it.
-#[test]
-fn prometheus_accepts_the_dashboard_queries() {
-    let text = fs::read_to_string(root().join("docs/grafana-dashboard.json")).expect("it is text");
-    let dashboard: Value = serde_json::from_str(&text).expect("it is JSON");
-    let panels = dashboard["panels"].as_array().expect("it has panels").iter();
-    let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
-    let queries = targets.map(|target| target["expr"].as_str().expect("it asks something"));
-    // Substitutes Grafana's variables.
-    let filled = queries.map(|query| query.replace("$__rate_interval", "1m"));
-    let rules: Vec<Value> = filled
-        .enumerate()
-        .map(|(at, query)| serde_json::json!({ "record": format!("query:{at}"), "expr": query }))
-        .collect();
-    assert!(rules.len() > 20, "{rules:?}");
-    let rules = serde_json::json!({ "groups": [{ "name": "dashboard", "rules": rules }] });
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let file = directory.path().join("rules.yml");
-    // YAML includes JSON.
-    fs::write(&file, rules.to_string()).expect("it can be written");
-    promtool(&["check", "rules", file.to_str().expect("UTF-8")]);
+    #[test]
+    fn alerts_fire_when_they_should() {
+        let cases = root().join("tests/docs/alerts.yml");
+        promtool(&["test", "rules", cases.to_str().expect("UTF-8")]);
+    }
+
+    /// Wraps each query in a rule, so that promtool parses it.
+    #[test]
+    fn prometheus_accepts_the_dashboard_queries() {
+        let text =
+            fs::read_to_string(root().join("docs/grafana-dashboard.json")).expect("it is text");
+        let dashboard: Value = serde_json::from_str(&text).expect("it is JSON");
+        let panels = dashboard["panels"].as_array().expect("it has panels").iter();
+        let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
+        let queries = targets.map(|target| target["expr"].as_str().expect("it asks something"));
+        // Substitutes Grafana's variables.
+        let filled = queries.map(|query| query.replace("$__rate_interval", "1m"));
+        let rules: Vec<Value> = filled
+            .enumerate()
+            .map(
+                |(at, query)| serde_json::json!({ "record": format!("query:{at}"), "expr": query }),
+            )
+            .collect();
+        assert!(rules.len() > 20, "{rules:?}");
+        let rules = serde_json::json!({ "groups": [{ "name": "dashboard", "rules": rules }] });
+        let directory = tempfile::tempdir().expect("a temporary directory can be made");
+        let file = directory.path().join("rules.yml");
+        // YAML includes JSON.
+        fs::write(&file, rules.to_string()).expect("it can be written");
+        promtool(&["check", "rules", file.to_str().expect("UTF-8")]);
+    }
 }

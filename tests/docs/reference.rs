@@ -90,20 +90,6 @@ fn every_setting_is_in_the_manual() {
     check("configuration.md", &page);
 }
 
-#[test]
-fn every_subcommand_is_in_the_manual() {
-    let mut global = Help::of("get").flags;
-    global.retain(|flag| flag.heading == "Connection");
-    let Help { about, subcommands: commands, .. } = Help::of("");
-    let (_summary, conventions) = about.split_once("\n\n").expect("it has both");
-    let links: Vec<_> = commands.iter().map(|name| format!("[{name}](#kvorum-{name})")).collect();
-    let mut page = links.join(",\n") + "\n\n## Global flags\n\n";
-    page += &conventions.replace(&exit_codes(), "");
-    page += &flag_table(&global);
-    page.extend(commands.iter().map(|command| command_section(command, &global)));
-    check("command-line.md", &page);
-}
-
 /// Describes a command and its subcommands, without repeating the `global` flags.
 fn command_section(command: &str, global: &[Flag]) -> String {
     let Help { usage, about, flags, subcommands } = Help::of(command);
@@ -283,4 +269,23 @@ fn syntax(argument: &Value) -> String {
         syntax = format!("{syntax} [{syntax} ...]");
     }
     if has("optional") { format!("[{syntax}]") } else { syntax }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_subcommand_is_in_the_manual() {
+        let mut global = Help::of("get").flags;
+        global.retain(|flag| flag.heading == "Connection");
+        let Help { about, subcommands: commands, .. } = Help::of("");
+        let (_summary, conventions) = about.split_once("\n\n").expect("it has both");
+        let links: Vec<_> =
+            commands.iter().map(|name| format!("[{name}](#kvorum-{name})")).collect();
+        let mut page = links.join(",\n") + "\n\n## Global flags\n\n";
+        page += &conventions.replace(&exit_codes(), "");
+        page += &flag_table(&global);
+        page.extend(commands.iter().map(|command| command_section(command, &global)));
+        check("command-line.md", &page);
+    }
 }

@@ -53,27 +53,34 @@ fn broken_links(site: &Path) -> Vec<String> {
     links.iter().map(|(from, to)| format!("{}: {to}", from.display())).collect()
 }
 
-#[test]
-fn the_site_builds_and_its_links_resolve() {
-    let installed = |folder: PathBuf| Some(folder.join("mdbook")).filter(|file| file.exists());
-    let path = std::env::var_os("PATH").expect("it is set");
-    let mut folders = [root().join("target/programs/mdbook/bin")].to_vec();
-    folders.extend(std::env::split_paths(&path));
-    let Some(mdbook) = folders.into_iter().find_map(installed) else {
-        return support::skipped("the manual's site", "mdbook is missing; run tests/install --all");
-    };
-    let output = Command::new(mdbook).args(["build", "docs"]).current_dir(root()).run();
-    let log = String::from_utf8_lossy(&output.stderr);
-    // mdBook only warns about text such as <KEY>, which a browser would hide.
-    assert!(output.status.success() && !log.contains("WARN"), "{log}");
+mod programs {
+    use super::*;
 
-    let site = root().join("target/book").canonicalize().expect("the site is there");
-    let broken = broken_links(&site);
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
-    for page in REDIRECTED {
-        assert!(site.join(page).with_extension("html").exists(), "{page} has no redirect");
+    #[test]
+    fn the_site_builds_and_its_links_resolve() {
+        let installed = |folder: PathBuf| Some(folder.join("mdbook")).filter(|file| file.exists());
+        let path = std::env::var_os("PATH").expect("it is set");
+        let mut folders = [root().join("target/programs/mdbook/bin")].to_vec();
+        folders.extend(std::env::split_paths(&path));
+        let Some(mdbook) = folders.into_iter().find_map(installed) else {
+            return support::skipped(
+                "the manual's site",
+                "mdbook is missing; run tests/install --all",
+            );
+        };
+        let output = Command::new(mdbook).args(["build", "docs"]).current_dir(root()).run();
+        let log = String::from_utf8_lossy(&output.stderr);
+        // mdBook only warns about text such as <KEY>, which a browser would hide.
+        assert!(output.status.success() && !log.contains("WARN"), "{log}");
+
+        let site = root().join("target/book").canonicalize().expect("the site is there");
+        let broken = broken_links(&site);
+        assert!(broken.is_empty(), "{}", broken.join("\n"));
+        for page in REDIRECTED {
+            assert!(site.join(page).with_extension("html").exists(), "{page} has no redirect");
+        }
+        let is_index = |file: &PathBuf| file.to_string_lossy().contains("/searchindex");
+        let index = files_below(&site).into_iter().find(is_index).expect("the site is searchable");
+        assert!(fs::read_to_string(index).expect("it is text").contains("errors.html#exit-codes"));
     }
-    let is_index = |file: &PathBuf| file.to_string_lossy().contains("/searchindex");
-    let index = files_below(&site).into_iter().find(is_index).expect("the site is searchable");
-    assert!(fs::read_to_string(index).expect("it is text").contains("errors.html#exit-codes"));
 }

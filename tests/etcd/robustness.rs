@@ -319,8 +319,12 @@ fn run(seed: u64) {
     assert!(events > history.len() / 2 && notifications > 0, "{counts}");
 }
 
-#[test]
-fn watch_histories_are_complete_under_faults() {
-    let seeds = std::env::var("KVORUM_ETCD_SEEDS").map_or(1, |count| count.parse().unwrap());
-    (0..seeds).for_each(run);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn watch_histories_are_complete_under_faults() {
+        let seeds = std::env::var("KVORUM_ETCD_SEEDS").map_or(1, |count| count.parse().unwrap());
+        (0..seeds).for_each(run);
+    }
 }

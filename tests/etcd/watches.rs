@@ -43,45 +43,6 @@ fn write_until(endpoints: &[String], is_done: &AtomicBool) {
 }
 
 #[test]
-fn a_watch_resumes_across_failovers_and_a_restart_of_all_nodes() {
-    let mut kvorum = Kvorum::start(3);
-    let mut watcher = Watcher { next_revision: 1, events: Vec::new() };
-    let (endpoints, is_done) = (kvorum.endpoints.clone(), AtomicBool::new(false));
-    thread::scope(|scope| {
-        let _stop = SetOnDrop(&is_done);
-        scope.spawn(|| write_until(&endpoints, &is_done));
-        for _ in 0..2 {
-            let leader = kvorum.client(kvorum.cluster.leader());
-            watcher.follow(&leader, watcher.next_revision + 30);
-            let killed = kvorum.kill_leader();
-            let survivor = kvorum.client(killed % 3 + 1);
-            watcher.follow(&survivor, revision(&survivor) + 30);
-            kvorum.cluster.start_node(killed);
-        }
-    });
-
-    // The watcher misses this write, and finds it in the history after the restart.
-    let last = txn(["a", "b"].map(|key| Operation::Put(put(key, "last"))));
-    let client = kvorum.client(kvorum.cluster.leader());
-    until("the write succeeds", || last.try_send(&client).ok());
-    output(server::kvorum().args(["snapshot", "--servers", kvorum.cluster.address(1)]));
-    (1..=3).for_each(|id| kvorum.cluster.kill(id));
-    kvorum.start_all();
-    let (client, last_revision) = (kvorum.client(1), revision(&kvorum.client(1)));
-    watcher.follow(&client, last_revision);
-
-    let mut previous = [None, None];
-    let expected = (2..=last_revision).flat_map(|revision| [(revision, 0), (revision, 1)]);
-    assert_eq!(watcher.events.len(), expected.clone().count());
-    for (event, (revision, key)) in watcher.events.into_iter().zip(expected) {
-        let kv = event.kv.as_ref().unwrap();
-        assert_eq!((kv.mod_revision, &kv.key[..]), (revision, &b"ab"[key..=key]));
-        assert_eq!(event.prev_kv, std::mem::replace(&mut previous[key], event.kv));
-    }
-    assert_eq!(previous[0].as_ref().unwrap().value, "last");
-}
-
-#[test]
 fn progress_follows_the_events_and_a_canceled_watch_is_silent() {
     let kvorum = Kvorum::start(1);
     let client = kvorum.client(1);
@@ -112,4 +73,47 @@ fn progress_follows_the_events_and_a_canceled_watch_is_silent() {
     assert!(created.created && created.header.as_ref().unwrap().revision == 4, "{created:?}");
     put("z", "value").send(&client);
     assert_eq!(receive().watch_id, 1);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_watch_resumes_across_failovers_and_a_restart_of_all_nodes() {
+        let mut kvorum = Kvorum::start(3);
+        let mut watcher = Watcher { next_revision: 1, events: Vec::new() };
+        let (endpoints, is_done) = (kvorum.endpoints.clone(), AtomicBool::new(false));
+        thread::scope(|scope| {
+            let _stop = SetOnDrop(&is_done);
+            scope.spawn(|| write_until(&endpoints, &is_done));
+            for _ in 0..2 {
+                let leader = kvorum.client(kvorum.cluster.leader());
+                watcher.follow(&leader, watcher.next_revision + 30);
+                let killed = kvorum.kill_leader();
+                let survivor = kvorum.client(killed % 3 + 1);
+                watcher.follow(&survivor, revision(&survivor) + 30);
+                kvorum.cluster.start_node(killed);
+            }
+        });
+
+        // The watcher misses this write, and finds it in the history after the restart.
+        let last = txn(["a", "b"].map(|key| Operation::Put(put(key, "last"))));
+        let client = kvorum.client(kvorum.cluster.leader());
+        until("the write succeeds", || last.try_send(&client).ok());
+        output(server::kvorum().args(["snapshot", "--servers", kvorum.cluster.address(1)]));
+        (1..=3).for_each(|id| kvorum.cluster.kill(id));
+        kvorum.start_all();
+        let (client, last_revision) = (kvorum.client(1), revision(&kvorum.client(1)));
+        watcher.follow(&client, last_revision);
+
+        let mut previous = [None, None];
+        let expected = (2..=last_revision).flat_map(|revision| [(revision, 0), (revision, 1)]);
+        assert_eq!(watcher.events.len(), expected.clone().count());
+        for (event, (revision, key)) in watcher.events.into_iter().zip(expected) {
+            let kv = event.kv.as_ref().unwrap();
+            assert_eq!((kv.mod_revision, &kv.key[..]), (revision, &b"ab"[key..=key]));
+            assert_eq!(event.prev_kv, std::mem::replace(&mut previous[key], event.kv));
+        }
+        assert_eq!(previous[0].as_ref().unwrap().value, "last");
+    }
 }

@@ -59,17 +59,6 @@ fn a_pipeline_reads_its_own_writes_with_a_write_quorum_of_one() {
 }
 
 #[test]
-fn noreply_writes_are_applied_although_the_client_closes_at_once() {
-    let (_cluster, addresses) = cluster(&["--quorum-timeout-ms=60000"]);
-    let mut client = Raw::connect(&addresses[0]);
-    assert_eq!(ask(&mut client, "set k 0 0 1|0"), "STORED");
-    for address in &addresses {
-        Raw::connect(address).send(&b"incr k 1 noreply\r\n".repeat(20_000));
-    }
-    until("all are applied", || (ask(&mut client, "mg k v") == "VA 5|60000").then_some(()));
-}
-
-#[test]
 fn a_node_without_a_majority_reports_each_failure() {
     let (mut cluster, addresses) = cluster(&["--quorum-timeout-ms=500"]);
     let address = &addresses[cluster.leader() - 1];
@@ -83,4 +72,19 @@ fn a_node_without_a_majority_reports_each_failure() {
         "{replies}"
     );
     assert_eq!(quiet.rest(), b"");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn noreply_writes_are_applied_although_the_client_closes_at_once() {
+        let (_cluster, addresses) = cluster(&["--quorum-timeout-ms=60000"]);
+        let mut client = Raw::connect(&addresses[0]);
+        assert_eq!(ask(&mut client, "set k 0 0 1|0"), "STORED");
+        for address in &addresses {
+            Raw::connect(address).send(&b"incr k 1 noreply\r\n".repeat(20_000));
+        }
+        until("all are applied", || (ask(&mut client, "mg k v") == "VA 5|60000").then_some(()));
+    }
 }

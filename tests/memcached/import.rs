@@ -139,20 +139,6 @@ fn only_a_complete_copy_is_a_success() {
 }
 
 #[test]
-fn a_target_that_is_full_held_or_split_is_refused() {
-    let (_source, address) = memcached(&[]);
-    fill(&mut Raw::connect(&address), 4000);
-    let full = Server::start(&["--memory-max", "1mb"]);
-    import(&full, &address, 1, "of --memory-max are free");
-    import(&full, &format!("{address} --ignore-memory-max"), 1, "is incomplete");
-    import(&Server::start(&["--hold-cluster-version", "8"]), &address, 1, "the target has 8");
-    let store = Store::start(&[1, 1]);
-    store.move_key("a", 2);
-    let output = store.command(&["import", "--from", &format!("memcached://{address}")]).run();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("several groups"), "{output:?}");
-}
-
-#[test]
 fn a_source_may_need_tls_and_a_password() {
     let (files, target) = (Certificates::new(), Server::start(&[]));
     let [users, ca, certificate, key] =
@@ -171,4 +157,22 @@ fn a_source_may_need_tls_and_a_password() {
     import(&target, &url(""), 1, "requires a password");
     import(&target, &url("ada:wrong@"), 1, "rejected the user or the password");
     import(&target, &url("ada:secret@"), 0, "imported 600 keys");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_target_that_is_full_held_or_split_is_refused() {
+        let (_source, address) = memcached(&[]);
+        fill(&mut Raw::connect(&address), 4000);
+        let full = Server::start(&["--memory-max", "1mb"]);
+        import(&full, &address, 1, "of --memory-max are free");
+        import(&full, &format!("{address} --ignore-memory-max"), 1, "is incomplete");
+        import(&Server::start(&["--hold-cluster-version", "8"]), &address, 1, "the target has 8");
+        let store = Store::start(&[1, 1]);
+        store.move_key("a", 2);
+        let output = store.command(&["import", "--from", &format!("memcached://{address}")]).run();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("several groups"), "{output:?}");
+    }
 }

@@ -20,27 +20,6 @@ fn binary(client: &mut Raw, opcode: u8, key: &str, value: &str) -> (u8, String) 
 }
 
 #[test]
-fn items_are_the_strings_of_one_database() {
-    let (server, address) = node(&[]);
-    let (mut client, mut redis) = (Raw::connect(&address), Resp::connect(server.address()));
-    assert_eq!(ask(&mut client, "set k 0 0 4|item"), "STORED");
-    for line in ["SET k other", "SELECT 15", "APPEND k s", "RPUSH list a"] {
-        resp::ask(&mut redis, line);
-    }
-    assert_eq!(ask(&mut client, "get k list"), "VALUE k 0 5|items|END");
-    assert_eq!(output_of(Command::new("memcdump").args(["--servers", &address])).trim(), "k");
-    let on_list = "add list 0 0 1|x|append list 0 0 1|x|delete list|mg list N9|touch list -1";
-    assert_eq!(ask(&mut client, on_list), "NOT_STORED|NOT_STORED|NOT_FOUND|EN|NOT_FOUND");
-    assert!(resp::ask(&mut redis, "TYPE list").contains("list"));
-    assert_eq!(ask(&mut client, "flush_all|get k"), "OK|END");
-    assert_eq!(server.text().ask("GET k"), "VALUE other");
-
-    let (server, address) = node(&["--memcached-database=0"]);
-    assert_eq!(ask(&mut Raw::connect(&address), "set k 0 0 4|item"), "STORED");
-    assert_eq!(server.text().ask("GET k"), "VALUE item");
-}
-
-#[test]
 fn a_set_on_the_client_port_stores_nothing() {
     let (server, _) = node(&[]);
     let mut client = server.raw();
@@ -82,17 +61,6 @@ fn bad_input_takes_bounded_memory_and_harms_no_other_client() {
 }
 
 #[test]
-fn a_reply_over_the_limit_is_an_error_and_changes_nothing() {
-    let (_server, address) = node(&[]);
-    let mut client = Raw::connect(&address);
-    assert_eq!(ask(&mut client, &format!("set k 0 0 8000000|{}", "v".repeat(8_000_000))), "STORED");
-    for command in ["get", "gat -1"] {
-        let reply = ask(&mut client, &format!("{command}{}|mg k s", " k".repeat(1000)));
-        assert!(reply.starts_with("SERVER_ERROR") && reply.ends_with("|HD s8000000"), "{reply}");
-    }
-}
-
-#[test]
 fn a_pipeline_that_touches_large_items_waits_for_its_client_to_read() {
     let (server, address) = node(&[]);
     let (mut other, value) = (Raw::connect(&address), "v".repeat(1_000_000));
@@ -123,51 +91,6 @@ fn full_memory_is_reported_even_with_noreply() {
 }
 
 #[test]
-fn users_authenticate_and_keep_to_their_permissions() {
-    let (server, address) = node(&[]);
-    assert_eq!(ask(&mut Raw::connect(&address), "ms public 1|v|md public I"), "HD|HD");
-    let mut admin = Resp::connect(server.address());
-    admin.ask(&["ACL", "SETUSER", "app", "on", ">two words", "~app:*", "%R~public", "+@all"]);
-    let setup = ["ACL SETUSER admin on >secret ~* &* +@all", "AUTH admin secret"];
-    for line in setup.into_iter().chain(["ACL SETUSER default off", "ACL SETUSER app -@dangerous"])
-    {
-        assert!(resp::ask(&mut admin, line).contains("OK"), "{line}");
-    }
-
-    let mut client = Raw::connect(&address);
-    assert_eq!(
-        ask(&mut client, "get public|set a 0 0 7|app two|set a 0 0 13|app two words"),
-        "CLIENT_ERROR unauthenticated|CLIENT_ERROR authentication failure|STORED"
-    );
-    // A user that cannot store the next value is not selected to compute it.
-    assert_eq!(ask(&mut client, "ms app:1 1|v|mg app:1 v|mg public"), "HD|VA 1|v|HD X");
-    for line in
-        ["get app:1 a", "mg a", "mg DQph b", "mg public T1", "md public", "flush_all", "stats"]
-    {
-        let reply = ask(&mut client, line);
-        assert!(reply.starts_with("CLIENT_ERROR") && !reply.contains('|'), "{line}: {reply}");
-    }
-    client.send(b"delete public noreply\r\nmn\r\n");
-    assert_eq!(client.rest(), b"");
-
-    let mut anonymous = Raw::connect(&address);
-    anonymous.send(b"set k 0 0 12\r\nprivate data\r\n");
-    assert!(anonymous.line().unwrap().contains("authentication failure"));
-    assert!(!resp::ask(&mut admin, "ACL LOG").contains("private"));
-
-    assert_eq!(binary(&mut Raw::connect(&address), 0x00, "app:1", "").0, 0x20);
-    let mut client = Raw::connect(&address);
-    assert_eq!(binary(&mut client, 0x20, "", ""), (0, "PLAIN".into()));
-    assert_eq!(binary(&mut client, 0x21, "PLAIN", "\0app\0two").0, 0x20);
-    assert_eq!(binary(&mut client, 0x21, "PLAIN", "\0app\0two words").0, 0);
-    assert_eq!(binary(&mut client, 0x00, "app:1", ""), (0, "\0\0\0\0v".into()));
-    resp::ask(&mut admin, "ACL SETUSER app resetkeys");
-    assert_eq!(binary(&mut client, 0x00, "app:1", "").0, 0x20);
-    resp::ask(&mut admin, "ACL DELUSER app");
-    assert_eq!(client.rest(), b"");
-}
-
-#[test]
 fn tls_works_as_on_the_client_port() {
     let certificates = Certificates::new();
     let flags = certificates.flags("node");
@@ -182,4 +105,96 @@ fn tls_works_as_on_the_client_port() {
     let mut client = Process::start(openssl.args(["s_client", "-quiet", "-connect", &address]));
     client.send("ms k 1 q\r\nv\r\nmg k s\r\n");
     assert_eq!(client.line().trim_end(), "HD s1");
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn items_are_the_strings_of_one_database() {
+        let (server, address) = node(&[]);
+        let (mut client, mut redis) = (Raw::connect(&address), Resp::connect(server.address()));
+        assert_eq!(ask(&mut client, "set k 0 0 4|item"), "STORED");
+        for line in ["SET k other", "SELECT 15", "APPEND k s", "RPUSH list a"] {
+            resp::ask(&mut redis, line);
+        }
+        assert_eq!(ask(&mut client, "get k list"), "VALUE k 0 5|items|END");
+        assert_eq!(output_of(Command::new("memcdump").args(["--servers", &address])).trim(), "k");
+        let on_list = "add list 0 0 1|x|append list 0 0 1|x|delete list|mg list N9|touch list -1";
+        assert_eq!(ask(&mut client, on_list), "NOT_STORED|NOT_STORED|NOT_FOUND|EN|NOT_FOUND");
+        assert!(resp::ask(&mut redis, "TYPE list").contains("list"));
+        assert_eq!(ask(&mut client, "flush_all|get k"), "OK|END");
+        assert_eq!(server.text().ask("GET k"), "VALUE other");
+
+        let (server, address) = node(&["--memcached-database=0"]);
+        assert_eq!(ask(&mut Raw::connect(&address), "set k 0 0 4|item"), "STORED");
+        assert_eq!(server.text().ask("GET k"), "VALUE item");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_reply_over_the_limit_is_an_error_and_changes_nothing() {
+        let (_server, address) = node(&[]);
+        let mut client = Raw::connect(&address);
+        assert_eq!(
+            ask(&mut client, &format!("set k 0 0 8000000|{}", "v".repeat(8_000_000))),
+            "STORED"
+        );
+        for command in ["get", "gat -1"] {
+            let reply = ask(&mut client, &format!("{command}{}|mg k s", " k".repeat(1000)));
+            assert!(
+                reply.starts_with("SERVER_ERROR") && reply.ends_with("|HD s8000000"),
+                "{reply}"
+            );
+        }
+    }
+
+    #[test]
+    fn users_authenticate_and_keep_to_their_permissions() {
+        let (server, address) = node(&[]);
+        assert_eq!(ask(&mut Raw::connect(&address), "ms public 1|v|md public I"), "HD|HD");
+        let mut admin = Resp::connect(server.address());
+        admin.ask(&["ACL", "SETUSER", "app", "on", ">two words", "~app:*", "%R~public", "+@all"]);
+        let setup = ["ACL SETUSER admin on >secret ~* &* +@all", "AUTH admin secret"];
+        for line in
+            setup.into_iter().chain(["ACL SETUSER default off", "ACL SETUSER app -@dangerous"])
+        {
+            assert!(resp::ask(&mut admin, line).contains("OK"), "{line}");
+        }
+
+        let mut client = Raw::connect(&address);
+        assert_eq!(
+            ask(&mut client, "get public|set a 0 0 7|app two|set a 0 0 13|app two words"),
+            "CLIENT_ERROR unauthenticated|CLIENT_ERROR authentication failure|STORED"
+        );
+        // A user that cannot store the next value is not selected to compute it.
+        assert_eq!(ask(&mut client, "ms app:1 1|v|mg app:1 v|mg public"), "HD|VA 1|v|HD X");
+        for line in
+            ["get app:1 a", "mg a", "mg DQph b", "mg public T1", "md public", "flush_all", "stats"]
+        {
+            let reply = ask(&mut client, line);
+            assert!(reply.starts_with("CLIENT_ERROR") && !reply.contains('|'), "{line}: {reply}");
+        }
+        client.send(b"delete public noreply\r\nmn\r\n");
+        assert_eq!(client.rest(), b"");
+
+        let mut anonymous = Raw::connect(&address);
+        anonymous.send(b"set k 0 0 12\r\nprivate data\r\n");
+        assert!(anonymous.line().unwrap().contains("authentication failure"));
+        assert!(!resp::ask(&mut admin, "ACL LOG").contains("private"));
+
+        assert_eq!(binary(&mut Raw::connect(&address), 0x00, "app:1", "").0, 0x20);
+        let mut client = Raw::connect(&address);
+        assert_eq!(binary(&mut client, 0x20, "", ""), (0, "PLAIN".into()));
+        assert_eq!(binary(&mut client, 0x21, "PLAIN", "\0app\0two").0, 0x20);
+        assert_eq!(binary(&mut client, 0x21, "PLAIN", "\0app\0two words").0, 0);
+        assert_eq!(binary(&mut client, 0x00, "app:1", ""), (0, "\0\0\0\0v".into()));
+        resp::ask(&mut admin, "ACL SETUSER app resetkeys");
+        assert_eq!(binary(&mut client, 0x00, "app:1", "").0, 0x20);
+        resp::ask(&mut admin, "ACL DELUSER app");
+        assert_eq!(client.rest(), b"");
+    }
 }

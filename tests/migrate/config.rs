@@ -327,25 +327,6 @@ fn the_acl_commands_come_with_the_notes_about_users() {
 }
 
 #[test]
-fn every_directive_of_the_real_servers_is_known() {
-    let others = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
-    for server in others.into_iter().flatten().chain(["redis-server".to_owned()]) {
-        let redis = Redis::start_program(&server, &[]);
-        let mut cli = Command::new("redis-cli");
-        cli.args(["-u", &format!("redis://{}", redis.address()), "CONFIG", "GET", "*"]);
-        let all = String::from_utf8(cli.run().stdout).unwrap();
-        let all: Vec<&str> = all.lines().collect();
-        assert!(all.len() > 300, "{server}: {all:?}");
-        let unknown =
-            all.iter().step_by(2).filter(|it| !kvorum_config::redis_conf::is_directive(it));
-        assert_eq!(unknown.collect::<Vec<_>>(), [""; 0].each_ref(), "{server}");
-        let lines: String = all.chunks(2).map(|it| format!("{} \"{}\"\n", it[0], it[1])).collect();
-        let report = Files::new(lines).convert().report;
-        assert!(!report.contains("unknown directive"), "{server}: {report}");
-    }
-}
-
-#[test]
 fn the_configuration_of_debian_starts_a_server() {
     let files = match fs::read("/etc/redis/redis.conf") {
         Ok(debian) => Files::new(debian),
@@ -364,5 +345,29 @@ fn serve_names_the_converter() {
     {
         let (code, _, error) = files.run(arguments);
         assert!(code == 2 && error.contains("`kvorum convert-config redis.conf`"), "{error}");
+    }
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn every_directive_of_the_real_servers_is_known() {
+        let others = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
+        for server in others.into_iter().flatten().chain(["redis-server".to_owned()]) {
+            let redis = Redis::start_program(&server, &[]);
+            let mut cli = Command::new("redis-cli");
+            cli.args(["-u", &format!("redis://{}", redis.address()), "CONFIG", "GET", "*"]);
+            let all = String::from_utf8(cli.run().stdout).unwrap();
+            let all: Vec<&str> = all.lines().collect();
+            assert!(all.len() > 300, "{server}: {all:?}");
+            let unknown =
+                all.iter().step_by(2).filter(|it| !kvorum_config::redis_conf::is_directive(it));
+            assert_eq!(unknown.collect::<Vec<_>>(), [""; 0].each_ref(), "{server}");
+            let lines: String =
+                all.chunks(2).map(|it| format!("{} \"{}\"\n", it[0], it[1])).collect();
+            let report = Files::new(lines).convert().report;
+            assert!(!report.contains("unknown directive"), "{server}: {report}");
+        }
     }
 }

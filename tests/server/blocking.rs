@@ -294,34 +294,6 @@ fn the_slow_log_has_a_pop_that_was_served_after_a_wait() {
     assert!(log.contains("*3 $5 BLPOP $1 k $1 0 $1") && log.contains("$6 worker"), "{log}");
 }
 
-#[test]
-fn racing_timeouts_and_unblocks_deliver_each_element_once() {
-    const ELEMENTS: usize = 400;
-    let mut node = Node::start(&[]);
-    let (ids, workers): (Vec<_>, Vec<_>) = (0..4)
-        .map(|_| {
-            let mut client = node.connect();
-            let id = ask(&mut client, "CLIENT ID").trim_matches([':', ' ']).to_owned();
-            let work = move || {
-                let replies = std::iter::repeat_with(|| ask(&mut client, "BLPOP k stop 0.001"));
-                let replies = replies.take_while(|reply| !reply.contains("stop"));
-                replies.filter(|reply| reply != NULL).collect::<Vec<_>>()
-            };
-            (id, thread::spawn(work))
-        })
-        .collect();
-    for number in 0..ELEMENTS {
-        send(&mut node.control, &format!("RPUSH k {number}"));
-        node.ask(&format!("CLIENT UNBLOCK {}", ids[number % ids.len()]));
-        node.control.next();
-    }
-    node.ask("RPUSH stop 1 2 3 4");
-    let replies: Vec<String> = workers.into_iter().flat_map(|it| it.join().unwrap()).collect();
-    assert_eq!(replies.len(), ELEMENTS);
-    let expected: BTreeSet<_> = (0..ELEMENTS).map(|it| popped("k", &it.to_string())).collect();
-    assert_eq!(BTreeSet::from_iter(replies), expected);
-}
-
 /// Sends a command over the binary protocol, and returns its reply.
 fn call(connection: &mut Connection, session: Option<SessionSequence>, line: &str) -> String {
     let (words, mut bytes) = (line.split(' ').collect::<Vec<_>>(), Vec::new());
@@ -518,5 +490,37 @@ fn a_consumer_gets_an_error_when_its_stream_or_group_is_removed() {
         node.ask(line);
         consumers.iter_mut().for_each(|consumer| assert_eq!(consumer.next(), error, "{line}"));
         node.ask("FLUSHALL");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn racing_timeouts_and_unblocks_deliver_each_element_once() {
+        const ELEMENTS: usize = 400;
+        let mut node = Node::start(&[]);
+        let (ids, workers): (Vec<_>, Vec<_>) = (0..4)
+            .map(|_| {
+                let mut client = node.connect();
+                let id = ask(&mut client, "CLIENT ID").trim_matches([':', ' ']).to_owned();
+                let work = move || {
+                    let replies = std::iter::repeat_with(|| ask(&mut client, "BLPOP k stop 0.001"));
+                    let replies = replies.take_while(|reply| !reply.contains("stop"));
+                    replies.filter(|reply| reply != NULL).collect::<Vec<_>>()
+                };
+                (id, thread::spawn(work))
+            })
+            .collect();
+        for number in 0..ELEMENTS {
+            send(&mut node.control, &format!("RPUSH k {number}"));
+            node.ask(&format!("CLIENT UNBLOCK {}", ids[number % ids.len()]));
+            node.control.next();
+        }
+        node.ask("RPUSH stop 1 2 3 4");
+        let replies: Vec<String> = workers.into_iter().flat_map(|it| it.join().unwrap()).collect();
+        assert_eq!(replies.len(), ELEMENTS);
+        let expected: BTreeSet<_> = (0..ELEMENTS).map(|it| popped("k", &it.to_string())).collect();
+        assert_eq!(BTreeSet::from_iter(replies), expected);
     }
 }

@@ -7,25 +7,6 @@ const MIB: u64 = 1 << 20;
 /// The amount by which memory may briefly exceed its limit.
 const SLACK_BYTES: u64 = 2 * MIB;
 
-#[test]
-fn a_full_cache_evicts_and_keeps_hot_keys() {
-    for policy in ["lru", "lfu"] {
-        let server = Server::start(&["--memory-max", "16mb", "--evict", policy]);
-        let mut client = server.text();
-        let value = "x".repeat(10_000);
-        assert_eq!(client.ask("SET popular 1"), "OK");
-        for number in 0..4000 {
-            assert_eq!(client.ask(&format!("SET k{number} {value}")), "OK");
-            if number % 10 == 0 {
-                assert_eq!(client.ask("GET popular"), "VALUE 1", "{policy}: after {number}");
-            }
-            assert!(server_memory(&server, number) < 16 * MIB + SLACK_BYTES, "{policy}");
-        }
-        server.wait_for_status("memory_bytes", |bytes| bytes <= 16 * MIB);
-        assert_eq!(client.ask("GET k3999"), format!("VALUE {value}"));
-    }
-}
-
 /// Samples the memory only occasionally, because that is slower than a write.
 fn server_memory(server: &Server, number: u32) -> u64 {
     if number.is_multiple_of(500) { server.status_number("memory_bytes") } else { 0 }
@@ -63,4 +44,27 @@ fn keys_that_expire_together_are_freed_promptly() {
     (0..20_000).for_each(|_| assert_eq!(client.line().as_deref(), Some("OK")));
     server.wait_for_status("keys", |keys| keys == 0);
     assert_eq!(server.text().ask("GET k7"), "NOT_FOUND");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_full_cache_evicts_and_keeps_hot_keys() {
+        for policy in ["lru", "lfu"] {
+            let server = Server::start(&["--memory-max", "16mb", "--evict", policy]);
+            let mut client = server.text();
+            let value = "x".repeat(10_000);
+            assert_eq!(client.ask("SET popular 1"), "OK");
+            for number in 0..4000 {
+                assert_eq!(client.ask(&format!("SET k{number} {value}")), "OK");
+                if number % 10 == 0 {
+                    assert_eq!(client.ask("GET popular"), "VALUE 1", "{policy}: after {number}");
+                }
+                assert!(server_memory(&server, number) < 16 * MIB + SLACK_BYTES, "{policy}");
+            }
+            server.wait_for_status("memory_bytes", |bytes| bytes <= 16 * MIB);
+            assert_eq!(client.ask("GET k3999"), format!("VALUE {value}"));
+        }
+    }
 }

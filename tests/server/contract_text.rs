@@ -433,52 +433,6 @@ fn garbage_does_not_affect_other_clients() {
 }
 
 #[test]
-fn a_connection_beyond_the_limit_gets_busy_and_is_closed() {
-    let server = Server::start(&["--connections-max", "3"]);
-    let mut clients: Vec<Text> = (0..3).map(|_| server.text()).collect();
-    for client in &mut clients {
-        expect(client, "PING", "PONG");
-    }
-    let mut surplus = server.raw();
-    let refusal = surplus.line().expect("a reason");
-    assert!(refusal.starts_with("ERROR BUSY "), "{refusal}");
-    assert_eq!(surplus.rest(), b"");
-    for client in &mut clients {
-        expect(client, "PING", "PONG");
-    }
-    // A freed connection slot is reused.
-    let mut leaving = clients.pop().unwrap();
-    leaving.send("QUIT");
-    assert_eq!(leaving.raw().line(), None);
-    let deadline = crate::support::deadline();
-    loop {
-        let mut client = server.raw();
-        client.send_if_possible(b"PING\n");
-        match client.line() {
-            Some(reply) if reply == "PONG" => break,
-            reply => assert!(std::time::Instant::now() < deadline, "still refused: {reply:?}"),
-        }
-    }
-}
-
-#[test]
-fn only_the_client_that_does_not_read_its_replies_is_paused() {
-    let server = Server::start(&[]);
-    let mut good = server.text();
-    expect(&mut good, &format!("SET big {}", "x".repeat(MIB)), "OK");
-    let mut bad = Raw::connect(server.address());
-    // A gigabyte of replies, if the server were to make them all.
-    bad.send(&b"GET big\n".repeat(1000));
-    for n in 0..100 {
-        expect(&mut good, &format!("SET k{n} v"), "OK");
-    }
-    assert!(resident_bytes(server.pid()) < 512 * MIB, "replies pile up in the server");
-    for _ in 0..1000 {
-        assert_eq!(bad.line_bytes().expect("the replies come when they are read").len(), MIB + 6);
-    }
-}
-
-#[test]
 fn the_memory_limit_refuses_writes_and_allows_deletes() {
     let server = Server::start(&["--memory-max", "16mb"]);
     let mut client = server.text();
@@ -499,4 +453,57 @@ fn the_memory_limit_refuses_writes_and_allows_deletes() {
         expect(&mut client, &format!("DELETE k{n}"), "OK");
     }
     expect(&mut client, "SET again 1", "OK");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_connection_beyond_the_limit_gets_busy_and_is_closed() {
+        let server = Server::start(&["--connections-max", "3"]);
+        let mut clients: Vec<Text> = (0..3).map(|_| server.text()).collect();
+        for client in &mut clients {
+            expect(client, "PING", "PONG");
+        }
+        let mut surplus = server.raw();
+        let refusal = surplus.line().expect("a reason");
+        assert!(refusal.starts_with("ERROR BUSY "), "{refusal}");
+        assert_eq!(surplus.rest(), b"");
+        for client in &mut clients {
+            expect(client, "PING", "PONG");
+        }
+        // A freed connection slot is reused.
+        let mut leaving = clients.pop().unwrap();
+        leaving.send("QUIT");
+        assert_eq!(leaving.raw().line(), None);
+        let deadline = crate::support::deadline();
+        loop {
+            let mut client = server.raw();
+            client.send_if_possible(b"PING\n");
+            match client.line() {
+                Some(reply) if reply == "PONG" => break,
+                reply => assert!(std::time::Instant::now() < deadline, "still refused: {reply:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_client_that_does_not_read_its_replies_is_paused() {
+        let server = Server::start(&[]);
+        let mut good = server.text();
+        expect(&mut good, &format!("SET big {}", "x".repeat(MIB)), "OK");
+        let mut bad = Raw::connect(server.address());
+        // A gigabyte of replies, if the server were to make them all.
+        bad.send(&b"GET big\n".repeat(1000));
+        for n in 0..100 {
+            expect(&mut good, &format!("SET k{n} v"), "OK");
+        }
+        assert!(resident_bytes(server.pid()) < 512 * MIB, "replies pile up in the server");
+        for _ in 0..1000 {
+            assert_eq!(
+                bad.line_bytes().expect("the replies come when they are read").len(),
+                MIB + 6
+            );
+        }
+    }
 }

@@ -391,13 +391,17 @@ fn a_user_reaches_no_other_database() {
     }
 }
 
-#[test]
-fn valkey_has_the_same_database_rules() {
-    let Some(path) = program("valkey", "valkey-server") else { return };
-    let address = free_address();
-    let (host, port) = address.split_once(':').unwrap();
-    let mut command = std::process::Command::new(path);
-    let _valkey = Process::start(command.args(["--bind", host, "--port", port, "--save", ""]));
-    until("Valkey listens", || std::net::TcpStream::connect(&address).ok());
-    check_database_rules(&address);
+mod programs {
+    use super::*;
+
+    #[test]
+    fn valkey_has_the_same_database_rules() {
+        let Some(path) = program("valkey", "valkey-server") else { return };
+        let address = free_address();
+        let (host, port) = address.split_once(':').unwrap();
+        let mut command = std::process::Command::new(path);
+        let _valkey = Process::start(command.args(["--bind", host, "--port", port, "--save", ""]));
+        until("Valkey listens", || std::net::TcpStream::connect(&address).ok());
+        check_database_rules(&address);
+    }
 }

@@ -146,52 +146,6 @@ fn four_clients() -> [Known; 4] {
 }
 
 #[test]
-fn repeated_kills_under_load_keep_acknowledged_writes() {
-    let mut server = Server::start(&[]);
-    let mut known = four_clients();
-    for round in 1..=20_u64 {
-        let before = server.status_number("last");
-        load(&mut server, &mut known, |server, clients| {
-            // The count varies, so that the crash hits a different point each time.
-            server.wait_for_status("last", |last| last > before + round * 97);
-            clients.kill(server);
-        });
-    }
-    assert!(known.iter().all(|known| !known.acknowledged.is_empty()), "nothing was tested");
-}
-
-/// A snapshot is nearly always being written, renamed or used for compaction.
-#[test]
-fn kills_during_snapshots_keep_acknowledged_writes() {
-    let mut server = Server::start(&["--snapshot-log-bytes-min", "64kb"]);
-    let mut known = four_clients();
-    for round in 1..=12_u64 {
-        let before = server.status_number("snapshot");
-        load(&mut server, &mut known, |server, clients| {
-            server.wait_for_status("snapshot", |snapshot| snapshot > before + round * 61);
-            clients.kill(server);
-        });
-    }
-    assert!(server.status_number("log_from") > 1, "the log was never given up");
-}
-
-#[test]
-fn kill_under_load_keeps_acknowledged_writes_without_fsync_too() {
-    for fsync in ["never", "5"] {
-        let mut server = Server::start(&["--fsync", fsync]);
-        let mut known = four_clients();
-        // Unsynced writes survive a process crash in the page cache.
-        for _ in 0..3 {
-            let before = server.status_number("last");
-            load(&mut server, &mut known, |server, clients| {
-                server.wait_for_status("last", |last| last > before + 2000);
-                clients.kill(server);
-            });
-        }
-    }
-}
-
-#[test]
 fn terminate_under_load_exits_0_and_loses_nothing() {
     let mut server = Server::start(&[]);
     let mut known = four_clients();
@@ -244,16 +198,6 @@ fn fail_disk_under_load(calls: &str, error: &str) {
             assert!(words.contains("check the disk"), "does not say what to do: {words}");
         });
     }
-}
-
-#[test]
-fn a_sync_error_stops_the_node() {
-    fail_disk_under_load(DISK_SYNCS, "EIO");
-}
-
-#[test]
-fn a_write_error_stops_the_node() {
-    fail_disk_under_load(DISK_WRITES, "EIO");
 }
 
 /// Writes that were acknowledged without a sync may be lost.
@@ -345,34 +289,6 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     server.terminate();
 }
 
-/// The command exceeds the segments of a new log. If it were admitted, it would wait for space and
-/// block all later writes and votes.
-#[test]
-fn a_command_whose_segment_does_not_fit_on_the_disk_is_refused() {
-    if !disk::is_allowed() {
-        return;
-    }
-    let disk = SmallDisk::new(128);
-    let data = disk.path().join("data");
-    let mut server = Server::start_in(&data, &["--value-bytes-max", "1000"]);
-    let mut client = Resp::connect(server.address());
-    until("the next segment is made", || data.join("segment-0000000000000002.log").metadata().ok());
-    until("the reserve is made", || data.join("reserve").metadata().ok().filter(|it| it.len() > 0));
-    let ballast = disk.fill();
-    let keys: Vec<String> = (0..500_000).map(|number| format!("user:{number:022}")).collect();
-    let pairs = keys.iter().flat_map(|key| [key, "v"]);
-    let mset: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
-    let refusal = client.ask(&mset).concat();
-    assert!(refusal.starts_with("-MISCONF "), "{refusal}");
-    assert_eq!(client.ask(&["SET", "small", "v"]), ["+OK "]);
-    assert_eq!(client.ask(&["DBSIZE"]), [":1 "]);
-    drop(ballast);
-    until("space is found again", || (client.ask(&mset) == ["+OK "]).then_some(()));
-    server.kill();
-    server.start_again();
-    assert_eq!(Resp::connect(server.address()).ask(&["DBSIZE"]), [":500001 "]);
-}
-
 #[test]
 fn a_disk_too_small_for_a_log_is_refused_at_startup() {
     if !disk::is_allowed() {
@@ -420,5 +336,97 @@ fn few_file_descriptors_limit_the_connections_and_not_the_log() {
             Some(line) if line == "PONG" => break,
             reply => assert!(Instant::now() < deadline, "still refused: {reply:?}"),
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn repeated_kills_under_load_keep_acknowledged_writes() {
+        let mut server = Server::start(&[]);
+        let mut known = four_clients();
+        for round in 1..=20_u64 {
+            let before = server.status_number("last");
+            load(&mut server, &mut known, |server, clients| {
+                // The count varies, so that the crash hits a different point each time.
+                server.wait_for_status("last", |last| last > before + round * 97);
+                clients.kill(server);
+            });
+        }
+        assert!(known.iter().all(|known| !known.acknowledged.is_empty()), "nothing was tested");
+    }
+
+    /// A snapshot is nearly always being written, renamed or used for compaction.
+    #[test]
+    fn kills_during_snapshots_keep_acknowledged_writes() {
+        let mut server = Server::start(&["--snapshot-log-bytes-min", "64kb"]);
+        let mut known = four_clients();
+        for round in 1..=12_u64 {
+            let before = server.status_number("snapshot");
+            load(&mut server, &mut known, |server, clients| {
+                server.wait_for_status("snapshot", |snapshot| snapshot > before + round * 61);
+                clients.kill(server);
+            });
+        }
+        assert!(server.status_number("log_from") > 1, "the log was never given up");
+    }
+
+    #[test]
+    fn kill_under_load_keeps_acknowledged_writes_without_fsync_too() {
+        for fsync in ["never", "5"] {
+            let mut server = Server::start(&["--fsync", fsync]);
+            let mut known = four_clients();
+            // Unsynced writes survive a process crash in the page cache.
+            for _ in 0..3 {
+                let before = server.status_number("last");
+                load(&mut server, &mut known, |server, clients| {
+                    server.wait_for_status("last", |last| last > before + 2000);
+                    clients.kill(server);
+                });
+            }
+        }
+    }
+
+    #[test]
+    fn a_sync_error_stops_the_node() {
+        fail_disk_under_load(DISK_SYNCS, "EIO");
+    }
+
+    #[test]
+    fn a_write_error_stops_the_node() {
+        fail_disk_under_load(DISK_WRITES, "EIO");
+    }
+
+    /// The command exceeds the segments of a new log. If it were admitted, it would wait for space
+    /// and block all later writes and votes.
+    #[test]
+    fn a_command_whose_segment_does_not_fit_on_the_disk_is_refused() {
+        if !disk::is_allowed() {
+            return;
+        }
+        let disk = SmallDisk::new(128);
+        let data = disk.path().join("data");
+        let mut server = Server::start_in(&data, &["--value-bytes-max", "1000"]);
+        let mut client = Resp::connect(server.address());
+        until("the next segment is made", || {
+            data.join("segment-0000000000000002.log").metadata().ok()
+        });
+        until("the reserve is made", || {
+            data.join("reserve").metadata().ok().filter(|it| it.len() > 0)
+        });
+        let ballast = disk.fill();
+        let keys: Vec<String> = (0..500_000).map(|number| format!("user:{number:022}")).collect();
+        let pairs = keys.iter().flat_map(|key| [key, "v"]);
+        let mset: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
+        let refusal = client.ask(&mset).concat();
+        assert!(refusal.starts_with("-MISCONF "), "{refusal}");
+        assert_eq!(client.ask(&["SET", "small", "v"]), ["+OK "]);
+        assert_eq!(client.ask(&["DBSIZE"]), [":1 "]);
+        drop(ballast);
+        until("space is found again", || (client.ask(&mset) == ["+OK "]).then_some(()));
+        server.kill();
+        server.start_again();
+        assert_eq!(Resp::connect(server.address()).ask(&["DBSIZE"]), [":500001 "]);
     }
 }

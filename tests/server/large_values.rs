@@ -58,26 +58,6 @@ fn an_unread_reply_is_unaffected_by_changes_to_its_key() {
 }
 
 #[test]
-fn the_rest_of_a_partial_send_reaches_only_its_own_client() {
-    let server = Server::start(&[]);
-    for bytes in [70_000, 3_000_000] {
-        let value = numbered('a', bytes);
-        let [mut slow, mut other] = [(); 2].map(|()| store_and_read_often(&server, &value));
-        let count = 30_000_000 / bytes;
-        slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
-        for _ in 0..count {
-            other.send(encode_text(&["GET", "k"]).as_bytes());
-            expect(&mut other, &value);
-        }
-        (0..count).for_each(|_| expect(&mut slow, &value));
-        slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
-        drop(slow);
-        other.send(encode_text(&["GET", "k"]).as_bytes());
-        expect(&mut other, &value);
-    }
-}
-
-#[test]
 fn large_replies_to_writes_stay_in_order_when_the_socket_is_full() {
     let (server, value) = (Server::start(&[]), numbered('a', 1_000_000));
     let mut client = store_and_read_often(&server, &value);
@@ -128,4 +108,28 @@ fn the_binary_protocol_uses_zero_copy() {
     }
     strace.detach();
     assert_eq!(strace::count(file.path()), OFTEN - COPIES);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_rest_of_a_partial_send_reaches_only_its_own_client() {
+        let server = Server::start(&[]);
+        for bytes in [70_000, 3_000_000] {
+            let value = numbered('a', bytes);
+            let [mut slow, mut other] = [(); 2].map(|()| store_and_read_often(&server, &value));
+            let count = 30_000_000 / bytes;
+            slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
+            for _ in 0..count {
+                other.send(encode_text(&["GET", "k"]).as_bytes());
+                expect(&mut other, &value);
+            }
+            (0..count).for_each(|_| expect(&mut slow, &value));
+            slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
+            drop(slow);
+            other.send(encode_text(&["GET", "k"]).as_bytes());
+            expect(&mut other, &value);
+        }
+    }
 }

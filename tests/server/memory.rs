@@ -30,21 +30,6 @@ fn growing_commands(key: &str) -> [String; 4] {
 }
 
 #[test]
-fn a_pipeline_exceeds_the_limit_by_one_command_at_most() {
-    for kind in 0..4 {
-        let cluster = Cluster::start_with(3, 0, &["--memory-max", "8mb"]);
-        let leader = cluster.node(cluster.leader());
-        ask(&mut Resp::connect(leader.address()), &["SETRANGE", "src", "1048575", "x"]);
-        let replies = pipeline(leader, 0..50, |n| growing_commands(&format!("k{n}"))[kind].clone());
-        assert_eq!(replies.matches("-OOM ").count(), 43, "command {kind}: {replies}");
-        cluster.wait_until_applied(&[1, 2, 3]);
-        for id in 1..=3 {
-            assert_eq!(cluster.node(id).status_number("keys"), 8, "command {kind}");
-        }
-    }
-}
-
-#[test]
 fn a_cache_takes_a_pipeline_of_growing_commands_within_its_limit() {
     for kind in 0..4 {
         // On a busy machine, the pipeline takes longer than the default timeout.
@@ -58,14 +43,6 @@ fn a_cache_takes_a_pipeline_of_growing_commands_within_its_limit() {
         let peak = crate::support::resources::resident_bytes_max(server.pid()) as u64;
         assert!(peak < 150 * MIB, "command {kind}: {peak} bytes were resident");
     }
-}
-
-#[test]
-fn a_writer_that_outruns_eviction_waits() {
-    let cluster = Cluster::start_with(3, 0, &["--memory-max", "10mb", "--evict", "lru"]);
-    let (leader, value) = (cluster.node(cluster.leader()), "x".repeat(100_000));
-    let replies = pipeline(leader, 0..900, |n| encode_text(&["SET", &format!("k{n}"), &value]));
-    assert_eq!(replies, "+OK\r\n".repeat(901));
 }
 
 #[test]
@@ -105,28 +82,6 @@ fn scripts_follow_the_rules_of_redis_when_the_memory_is_full() {
     assert!(ask(client, &["SCRIPT", "LOAD", &" ".repeat(20_000)]).starts_with("-OOM "));
 }
 
-#[test]
-fn locks_and_leased_keys_are_not_evicted() {
-    for policy in ["lru", "lfu", "ttl"] {
-        let server = Server::start(&["--memory-max", "1mb", "--evict", policy]);
-        let (client, value) = (&mut Resp::connect(server.address()), "x".repeat(10_000));
-        ask(client, &["LOCK", "job", "600000", "me"]);
-        let lease = ask(client, &["LEASE", "GRANT", "600000"]);
-        let lease = lease[1..].trim_end();
-        assert_eq!(ask(client, &["SETEX", "service", "600", "here"]), OK);
-        assert_eq!(ask(client, &["LEASE", "ATTACH", lease, "service"]), ":1 ");
-        let set = |n| encode_text(&["SETEX", &format!("k{n}"), "900", &value]);
-        assert_eq!(pipeline(&server, 0..1000, set), "+OK\r\n".repeat(1001));
-        assert_eq!(ask(client, &["EXISTS", "job", "service"]), ":2 ", "{policy}");
-        // When only leased keys are left, writes are refused.
-        let mut fill =
-            (0..200).map(|n| ask(client, &["LEASE", "SET", lease, &n.to_string(), &value]));
-        assert!(fill.any(|reply| reply.starts_with("-OOM ")), "{policy}");
-        ask(client, &["LEASE", "REVOKE", lease]);
-        assert_eq!(pipeline(&server, 0..200, set), "+OK\r\n".repeat(201), "{policy}");
-    }
-}
-
 /// Writes five times the limit while `reader` keeps reading 100 keys with a command that takes
 /// them all, and returns how many of these are left.
 fn hot_keys_left(writer: &Server, reader: &Server, database: &str, read: &[&str]) -> u32 {
@@ -152,25 +107,75 @@ fn hot_keys_left(writer: &Server, reader: &Server, database: &str, read: &[&str]
     ask(writer, &with_keys(&["EXISTS"]))[1..].trim_end().parse().unwrap()
 }
 
-#[test]
-fn every_kind_of_read_keeps_a_key_in_the_cache() {
-    let script = "for _, key in ipairs(KEYS) do redis.call('strlen', key) end";
-    for (policy, database, read) in [
-        ("lru", "0", &["MGET"][..]),
-        ("lfu", "3", &["MGET"]),
-        ("lru", "0", &["EVAL", script, "100"]),
-        ("lfu", "0", &["EVAL_RO", script, "100"]),
-    ] {
-        let server = Server::start(&["--memory-max", "2mb", "--evict", policy]);
-        let left = hot_keys_left(&server, &server, database, read);
-        assert!(left >= 90, "{policy}, {read:?}: {left} keys are left");
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn reads_at_a_follower_keep_a_key_in_the_cache() {
-    let cluster = Cluster::start_with(3, 0, &["--memory-max", "2mb", "--evict", "lru"]);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    let left = hot_keys_left(cluster.node(leader), cluster.node(follower), "0", &["EXISTS"]);
-    assert!(left >= 90, "{left} keys are left");
+    #[test]
+    fn a_pipeline_exceeds_the_limit_by_one_command_at_most() {
+        for kind in 0..4 {
+            let cluster = Cluster::start_with(3, 0, &["--memory-max", "8mb"]);
+            let leader = cluster.node(cluster.leader());
+            ask(&mut Resp::connect(leader.address()), &["SETRANGE", "src", "1048575", "x"]);
+            let replies =
+                pipeline(leader, 0..50, |n| growing_commands(&format!("k{n}"))[kind].clone());
+            assert_eq!(replies.matches("-OOM ").count(), 43, "command {kind}: {replies}");
+            cluster.wait_until_applied(&[1, 2, 3]);
+            for id in 1..=3 {
+                assert_eq!(cluster.node(id).status_number("keys"), 8, "command {kind}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_writer_that_outruns_eviction_waits() {
+        let cluster = Cluster::start_with(3, 0, &["--memory-max", "10mb", "--evict", "lru"]);
+        let (leader, value) = (cluster.node(cluster.leader()), "x".repeat(100_000));
+        let replies = pipeline(leader, 0..900, |n| encode_text(&["SET", &format!("k{n}"), &value]));
+        assert_eq!(replies, "+OK\r\n".repeat(901));
+    }
+
+    #[test]
+    fn locks_and_leased_keys_are_not_evicted() {
+        for policy in ["lru", "lfu", "ttl"] {
+            let server = Server::start(&["--memory-max", "1mb", "--evict", policy]);
+            let (client, value) = (&mut Resp::connect(server.address()), "x".repeat(10_000));
+            ask(client, &["LOCK", "job", "600000", "me"]);
+            let lease = ask(client, &["LEASE", "GRANT", "600000"]);
+            let lease = lease[1..].trim_end();
+            assert_eq!(ask(client, &["SETEX", "service", "600", "here"]), OK);
+            assert_eq!(ask(client, &["LEASE", "ATTACH", lease, "service"]), ":1 ");
+            let set = |n| encode_text(&["SETEX", &format!("k{n}"), "900", &value]);
+            assert_eq!(pipeline(&server, 0..1000, set), "+OK\r\n".repeat(1001));
+            assert_eq!(ask(client, &["EXISTS", "job", "service"]), ":2 ", "{policy}");
+            // When only leased keys are left, writes are refused.
+            let mut fill =
+                (0..200).map(|n| ask(client, &["LEASE", "SET", lease, &n.to_string(), &value]));
+            assert!(fill.any(|reply| reply.starts_with("-OOM ")), "{policy}");
+            ask(client, &["LEASE", "REVOKE", lease]);
+            assert_eq!(pipeline(&server, 0..200, set), "+OK\r\n".repeat(201), "{policy}");
+        }
+    }
+
+    #[test]
+    fn every_kind_of_read_keeps_a_key_in_the_cache() {
+        let script = "for _, key in ipairs(KEYS) do redis.call('strlen', key) end";
+        for (policy, database, read) in [
+            ("lru", "0", &["MGET"][..]),
+            ("lfu", "3", &["MGET"]),
+            ("lru", "0", &["EVAL", script, "100"]),
+            ("lfu", "0", &["EVAL_RO", script, "100"]),
+        ] {
+            let server = Server::start(&["--memory-max", "2mb", "--evict", policy]);
+            let left = hot_keys_left(&server, &server, database, read);
+            assert!(left >= 90, "{policy}, {read:?}: {left} keys are left");
+        }
+    }
+
+    #[test]
+    fn reads_at_a_follower_keep_a_key_in_the_cache() {
+        let cluster = Cluster::start_with(3, 0, &["--memory-max", "2mb", "--evict", "lru"]);
+        let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+        let left = hot_keys_left(cluster.node(leader), cluster.node(follower), "0", &["EXISTS"]);
+        assert!(left >= 90, "{left} keys are left");
+    }
 }

@@ -432,35 +432,43 @@ fn redis_cli_helps_while_a_command_is_typed() {
     Server::start().run_python("redis_cli_interactive.py");
 }
 
-/// Its PING_INLINE test opens connections with `PING\r\n`.
-#[test]
-fn redis_benchmark_runs() {
-    let server = Server::start();
-    let runs: [(&[&str], usize); 4] = [
-        (&["-t", "ping,set,get,incr,mset", "-n", "2000", "-c", "10"], 5),
-        (&["-t", "ping,set,get,mset", "-n", "20000", "-P", "16", "-r", "1000", "-d", "100"], 4),
-        (&["-3", "-t", "ping,set,get,mset", "-n", "2000", "-c", "10"], 4),
-        (&["-t", "ping", "-n", "2000", "-c", "10", "-k", "0"], 2),
-    ];
-    for (args, expected) in runs {
-        let output = server.run("redis-benchmark", &[args, &["-q"]].concat(), "");
-        let text = String::from_utf8_lossy(&output.stdout);
-        let tests = text.matches("requests per second").count();
-        assert!(tests >= expected, "{args:?}: {text}");
-        // With `-k 0`, it prints advice on kernel settings.
-        let printed = String::from_utf8_lossy(&output.stderr);
-        let printed =
-            printed.lines().find(|line| !line.starts_with("WARNING: Keepalive disabled."));
-        assert_eq!(printed, None, "{args:?}");
+mod programs {
+    use super::*;
+
+    #[test]
+    fn redis_py_8_works_unmodified() {
+        Server::start().run_python("redis_py.py");
+    }
+
+    #[test]
+    fn redis_py_8_receives_messages_and_invalidations() {
+        Server::start().run_python("redis_py_messages.py");
     }
 }
 
-#[test]
-fn redis_py_8_works_unmodified() {
-    Server::start().run_python("redis_py.py");
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn redis_py_8_receives_messages_and_invalidations() {
-    Server::start().run_python("redis_py_messages.py");
+    /// Its PING_INLINE test opens connections with `PING\r\n`.
+    #[test]
+    fn redis_benchmark_runs() {
+        let server = Server::start();
+        let runs: [(&[&str], usize); 4] = [
+            (&["-t", "ping,set,get,incr,mset", "-n", "2000", "-c", "10"], 5),
+            (&["-t", "ping,set,get,mset", "-n", "20000", "-P", "16", "-r", "1000", "-d", "100"], 4),
+            (&["-3", "-t", "ping,set,get,mset", "-n", "2000", "-c", "10"], 4),
+            (&["-t", "ping", "-n", "2000", "-c", "10", "-k", "0"], 2),
+        ];
+        for (args, expected) in runs {
+            let output = server.run("redis-benchmark", &[args, &["-q"]].concat(), "");
+            let text = String::from_utf8_lossy(&output.stdout);
+            let tests = text.matches("requests per second").count();
+            assert!(tests >= expected, "{args:?}: {text}");
+            // With `-k 0`, it prints advice on kernel settings.
+            let printed = String::from_utf8_lossy(&output.stderr);
+            let printed =
+                printed.lines().find(|line| !line.starts_with("WARNING: Keepalive disabled."));
+            assert_eq!(printed, None, "{args:?}");
+        }
+    }
 }

@@ -134,35 +134,6 @@ fn a_bulk_load_stops_near_the_limit_and_is_searchable_after_a_restart() {
 }
 
 #[test]
-fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
-    let mut server = Server::start(&["--memory-max=8mb"]);
-    for name in ["i", "j", "k"] {
-        expect(&server, &format!("FT.CREATE {name} SCHEMA t TEXT -> +OK"));
-    }
-    let client = &mut Resp::connect(server.address());
-    let mut stored = (0..500).take_while(|key| load(client, *key..key + 1) == 1).count();
-    for first in (500..2500).step_by(500) {
-        let client = &mut restart(&mut server);
-        stored += load(client, first..first + 500);
-        assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
-    }
-}
-
-#[test]
-fn writes_during_a_rebuild_leave_space_for_the_index() {
-    // None of these policies finds a key to evict.
-    for policy in ["--evict=none", "--evict=ttl", "--database-limits=1=4mb:lru"] {
-        let mut server = Server::start(&["--memory-max=16mb", policy]);
-        let client = &mut expect(&server, CREATE);
-        assert_eq!(load(client, 0..350), 350);
-        expect(&server, &format!("{COUNT} -> *1 :350"));
-        let client = &mut restart(&mut server);
-        let stored = 350 + load(client, 350..2000);
-        assert_eq!(ask(client, COUNT), format!("*1 :{stored}"), "{policy}");
-    }
-}
-
-#[test]
 fn a_rebuild_refuses_no_write_that_eviction_makes_space_for() {
     let mut server = Server::start(&["--memory-max=1gb", "--evict=ttl"]);
     let client = &mut expect(&server, CREATE);
@@ -315,18 +286,52 @@ fn the_memory_of_concurrent_searches_does_not_add_up() {
     assert!(ask(&mut client, QUERY).starts_with("-OOM the results of the search do not fit"));
 }
 
-#[test]
-fn a_grouping_fits_into_a_full_store() {
-    let server = Server::start(&["--fsync=never"]);
-    let mut client = expect(&server, "FT.CREATE i SCHEMA t TAG SORTABLE n NUMERIC SORTABLE -> +OK");
-    let add = "for i = ARGV[1], ARGV[1] + 999 do redis.call('HSET', i, 't', i % 2, 'n', i) end";
-    for first in (0..150_000).step_by(1000) {
-        client.send(&["EVAL", add, "0", &first.to_string()]);
-        assert!(!client.next().starts_with('-'));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn writes_after_restarts_do_not_make_a_full_store_outgrow_its_limit() {
+        let mut server = Server::start(&["--memory-max=8mb"]);
+        for name in ["i", "j", "k"] {
+            expect(&server, &format!("FT.CREATE {name} SCHEMA t TEXT -> +OK"));
+        }
+        let client = &mut Resp::connect(server.address());
+        let mut stored = (0..500).take_while(|key| load(client, *key..key + 1) == 1).count();
+        for first in (500..2500).step_by(500) {
+            let client = &mut restart(&mut server);
+            stored += load(client, first..first + 500);
+            assert_eq!(ask(client, COUNT), format!("*1 :{stored}"));
+        }
     }
-    assert!(ask(&mut client, "FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").contains(":150000"));
-    assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1mb"), "+OK");
-    let query = "FT.AGGREGATE i * GROUPBY 1 @t REDUCE MAX 1 @n AS m SORTBY 1 @m TIMEOUT 0";
-    let reply = ask(&mut client, query);
-    assert!(reply.contains("149998") && reply.contains("149999"), "{reply}");
+
+    #[test]
+    fn writes_during_a_rebuild_leave_space_for_the_index() {
+        // None of these policies finds a key to evict.
+        for policy in ["--evict=none", "--evict=ttl", "--database-limits=1=4mb:lru"] {
+            let mut server = Server::start(&["--memory-max=16mb", policy]);
+            let client = &mut expect(&server, CREATE);
+            assert_eq!(load(client, 0..350), 350);
+            expect(&server, &format!("{COUNT} -> *1 :350"));
+            let client = &mut restart(&mut server);
+            let stored = 350 + load(client, 350..2000);
+            assert_eq!(ask(client, COUNT), format!("*1 :{stored}"), "{policy}");
+        }
+    }
+
+    #[test]
+    fn a_grouping_fits_into_a_full_store() {
+        let server = Server::start(&["--fsync=never"]);
+        let mut client =
+            expect(&server, "FT.CREATE i SCHEMA t TAG SORTABLE n NUMERIC SORTABLE -> +OK");
+        let add = "for i = ARGV[1], ARGV[1] + 999 do redis.call('HSET', i, 't', i % 2, 'n', i) end";
+        for first in (0..150_000).step_by(1000) {
+            client.send(&["EVAL", add, "0", &first.to_string()]);
+            assert!(!client.next().starts_with('-'));
+        }
+        assert!(ask(&mut client, "FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").contains(":150000"));
+        assert_eq!(ask(&mut client, "CONFIG SET maxmemory 1mb"), "+OK");
+        let query = "FT.AGGREGATE i * GROUPBY 1 @t REDUCE MAX 1 @n AS m SORTBY 1 @m TIMEOUT 0";
+        let reply = ask(&mut client, query);
+        assert!(reply.contains("149998") && reply.contains("149999"), "{reply}");
+    }
 }

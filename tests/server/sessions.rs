@@ -33,36 +33,6 @@ const SET: Op<'static> = Op::Set { key: b"k", value: b"v" };
 const DELETE: Op<'static> = Op::Delete { key: b"k" };
 
 #[test]
-fn a_write_is_applied_once_through_changes_of_leader_and_restarts() {
-    let mut cluster = Cluster::start(3);
-    let session = open(&cluster);
-    let set = send(&cluster, session, 1, SET);
-    assert!(matches!(set, Reply::Written { version } if version > LogIndex(session)), "{set:?}");
-    let delete = send(&cluster, session, 2, DELETE);
-    assert!(matches!(delete, Reply::Deleted { count: 1, .. }), "{delete:?}");
-    let check = |cluster: &Cluster| {
-        let leader = cluster.leader();
-        assert_eq!(cluster.text(leader).ask("SET k other"), "OK");
-        assert_eq!(send(cluster, session, 2, DELETE), delete);
-        assert_eq!(send(cluster, session, 1, SET), set);
-        assert_eq!(cluster.text(leader).ask("GET k"), "VALUE other");
-        assert_eq!(cluster.node(leader).status("sessions"), "1");
-    };
-    check(&cluster);
-    let leader = cluster.leader();
-    cluster.kill(leader);
-    check(&cluster);
-    cluster.start_node(leader);
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
-    for id in 1..=3 {
-        cluster.start_node(id);
-    }
-    check(&cluster);
-}
-
-#[test]
 fn stale_session_requests_fail_without_effect() {
     let cluster = Cluster::start(1);
     let session = open(&cluster);
@@ -88,4 +58,41 @@ fn a_new_client_can_delete_when_the_memory_is_full() {
     let error = client.set("k0", vec![1; 100_000]).expect_err("it is full");
     assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::MemoryLimit));
     assert_eq!(client.delete("k0").expect("it frees room").count, 1);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_write_is_applied_once_through_changes_of_leader_and_restarts() {
+        let mut cluster = Cluster::start(3);
+        let session = open(&cluster);
+        let set = send(&cluster, session, 1, SET);
+        assert!(
+            matches!(set, Reply::Written { version } if version > LogIndex(session)),
+            "{set:?}"
+        );
+        let delete = send(&cluster, session, 2, DELETE);
+        assert!(matches!(delete, Reply::Deleted { count: 1, .. }), "{delete:?}");
+        let check = |cluster: &Cluster| {
+            let leader = cluster.leader();
+            assert_eq!(cluster.text(leader).ask("SET k other"), "OK");
+            assert_eq!(send(cluster, session, 2, DELETE), delete);
+            assert_eq!(send(cluster, session, 1, SET), set);
+            assert_eq!(cluster.text(leader).ask("GET k"), "VALUE other");
+            assert_eq!(cluster.node(leader).status("sessions"), "1");
+        };
+        check(&cluster);
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        check(&cluster);
+        cluster.start_node(leader);
+        for id in 1..=3 {
+            cluster.kill(id);
+        }
+        for id in 1..=3 {
+            cluster.start_node(id);
+        }
+        check(&cluster);
+    }
 }

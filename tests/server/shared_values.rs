@@ -40,24 +40,6 @@ fn one_batch_of_copies_stays_within_the_history_budget() {
 }
 
 #[test]
-fn subscribers_that_do_not_read_share_their_messages() {
-    for (bytes, count) in [(MIB, 24), (1000, 24_000)] {
-        let server = Server::start(&[]);
-        let mut subscribers: Vec<_> = (0..20).map(|_| Resp::connect(server.address())).collect();
-        subscribers[0].ask(&["HELLO", "3"]);
-        subscribers.iter_mut().for_each(|subscriber| drop(subscriber.ask(&["SUBSCRIBE", "c"])));
-        let message = numbered('m', bytes);
-        let eighth = encode_text(&["PUBLISH", "c", &message]).repeat(count / 8);
-        let grown = growth(&server, || (0..8).for_each(|_| pipeline(&server, &eighth)));
-        assert!(grown < 200 * MIB, "messages of {bytes} bytes: {} MiB", grown / MIB);
-        for (subscriber, mark) in subscribers.iter_mut().zip([">", "*"]) {
-            let expected = format!("{mark}3 $7 message $1 c ${bytes} {message} ");
-            assert!((0..count).all(|_| subscriber.next() == expected));
-        }
-    }
-}
-
-#[test]
 fn a_long_message_of_a_script_reaches_its_subscriber() {
     let server = Server::start(&["--history-bytes", "1kb"]);
     let mut subscriber = Resp::connect(server.address());
@@ -86,4 +68,27 @@ fn a_watch_gets_every_version_of_a_long_value_or_a_gap() {
     pipeline(&server, &(in_place + &encode_text(&["SET", "other", "v"])));
     assert!(change(&mut watcher).starts_with("BEHIND "));
     assert!(change(&mut other).ends_with(" other v"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn subscribers_that_do_not_read_share_their_messages() {
+        for (bytes, count) in [(MIB, 24), (1000, 24_000)] {
+            let server = Server::start(&[]);
+            let mut subscribers: Vec<_> =
+                (0..20).map(|_| Resp::connect(server.address())).collect();
+            subscribers[0].ask(&["HELLO", "3"]);
+            subscribers.iter_mut().for_each(|subscriber| drop(subscriber.ask(&["SUBSCRIBE", "c"])));
+            let message = numbered('m', bytes);
+            let eighth = encode_text(&["PUBLISH", "c", &message]).repeat(count / 8);
+            let grown = growth(&server, || (0..8).for_each(|_| pipeline(&server, &eighth)));
+            assert!(grown < 200 * MIB, "messages of {bytes} bytes: {} MiB", grown / MIB);
+            for (subscriber, mark) in subscribers.iter_mut().zip([">", "*"]) {
+                let expected = format!("{mark}3 $7 message $1 c ${bytes} {message} ");
+                assert!((0..count).all(|_| subscriber.next() == expected));
+            }
+        }
+    }
 }

@@ -69,40 +69,6 @@ fn code(reply: &Reply) -> Option<ErrorCode> {
     }
 }
 
-#[test]
-fn authentication_is_required_when_the_default_user_is_off() {
-    let server = guarded();
-    let mut resp = Resp::connect(server.address());
-    for words in [&["GET", "k"][..], &["PING"], &["MULTI"], &["ACL", "WHOAMI"], &["INFO"]] {
-        assert_eq!(one(&mut resp, words), "-NOAUTH Authentication required. ", "{words:?}");
-    }
-    assert!(one(&mut resp, &["HELLO", "3"]).starts_with("-NOAUTH HELLO must be called"));
-    let wrong = "-WRONGPASS invalid username-password pair or user is disabled. ";
-    assert_eq!(one(&mut resp, &["AUTH", "admin", "wrong"]), wrong);
-    assert_eq!(one(&mut resp, &["AUTH", "nobody", SECRET]), wrong);
-    assert_eq!(one(&mut resp, &["AUTH", "default", ""]), wrong);
-    assert_eq!(one(&mut resp, &["HELLO", "3", "AUTH", "admin", "wrong"]), wrong);
-    assert!(one(&mut resp, &["HELLO", "3", "AUTH", "admin", SECRET]).starts_with("%7 "));
-    assert_eq!(one(&mut resp, &["ACL", "WHOAMI"]), "$5 admin ");
-    assert_eq!(one(&mut resp, &["RESET"]), "+RESET ");
-    assert_eq!(one(&mut resp, &["GET", "k"]), "-NOAUTH Authentication required. ");
-
-    let mut text = server.text();
-    for line in ["GET k", "PING", "STATUS", "HELP", "MEMBERS", "LIST"] {
-        assert!(text.ask(line).starts_with("ERROR LOGIN_REQUIRED "), "{line}");
-    }
-    assert!(text.ask("AUTH admin wrong").starts_with("ERROR DENIED "));
-    assert_eq!(text.ask(&format!("auth admin {SECRET}")), "OK");
-    assert_eq!(text.ask("PING"), "PONG");
-
-    let mut connection = server.binary();
-    let ping = call(&mut connection, &Request::Ping);
-    assert_eq!(code(&ping), Some(ErrorCode::LoginRequired));
-    let auth = Request::Auth { user: b"admin", password: Password(b"wrong") };
-    assert_eq!(code(&call(&mut connection, &auth)), Some(ErrorCode::Denied));
-    assert_eq!(call(&mut binary(&server, "admin"), &Request::Ping), Reply::Ok);
-}
-
 /// Requests after an AUTH wait for its result.
 #[test]
 fn requests_can_be_pipelined_after_auth() {
@@ -148,180 +114,6 @@ fn all_commands(admin: &mut Resp) -> Vec<Vec<String>> {
 /// The commands that need no permission.
 const FOR_ALL: [&str; 4] = ["auth", "hello", "quit", "reset"];
 
-#[test]
-fn every_redis_command_requires_its_permission() {
-    let server = guarded();
-    add(&server, "nobody", &[]);
-    add(
-        &server,
-        "caller",
-        &["~*", "&*", "+multi", "+exec", "+discard", "+eval", "+eval_ro", "+fcall"],
-    );
-    let mut admin = log_in(server.address(), "admin");
-    let library = "#!lua name=lib\nredis.register_function('pass', function(_, args) \
-                   return redis.pcall(unpack(args)) end)";
-    assert_eq!(one(&mut admin, &["FUNCTION", "LOAD", library]), "$3 lib ");
-    let commands = all_commands(&mut admin);
-    let (mut unprivileged, mut caller) =
-        (log_in(server.address(), "nobody"), log_in(server.address(), "caller"));
-    let mut passed = Vec::new();
-    for words in &commands {
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let finds_groups = matches!(words[..], ["shard", "map" | "slots" | "aware", ..]);
-        if FOR_ALL.contains(&words[0]) || finds_groups {
-            continue;
-        }
-        let is_refused = |reply: &str| {
-            reply.starts_with("-NOPERM ")
-                || reply.starts_with("-ERR wrong number of arguments")
-                || reply.starts_with("-ERR unknown subcommand")
-        };
-        let reply = one(&mut unprivileged, &words);
-        if !is_refused(&reply) {
-            passed.push(format!("{words:?}: {reply}"));
-        }
-        if ["multi", "exec", "discard", "eval", "eval_ro", "fcall"].contains(&words[0]) {
-            continue;
-        }
-        one(&mut caller, &["MULTI"]);
-        let queued = one(&mut caller, &words);
-        let done = one(&mut caller, &["EXEC"]);
-        if !is_refused(&queued) || !done.starts_with("-EXECABORT ") {
-            passed.push(format!("in MULTI: {words:?}: {queued} {done}"));
-        }
-        for call in
-            [&["EVAL", "return redis.pcall(unpack(ARGV))", "0"][..], &["FCALL", "pass", "0"]]
-        {
-            let reply = one(&mut caller, &[call, &words].concat());
-            let is_refused = reply.starts_with("-ERR The user executing the script can't")
-                || reply.starts_with("-ERR This Redis command is not allowed from script")
-                || reply.starts_with("-ERR Wrong number of args")
-                || reply.starts_with("-ERR Unknown Redis command called from script");
-            if !is_refused {
-                passed.push(format!("in {}: {words:?}: {reply}", call[0]));
-            }
-        }
-    }
-    assert!(passed.is_empty(), "{}", passed.join("\n"));
-}
-
-#[test]
-fn every_text_and_binary_request_requires_its_permission() {
-    let server = guarded();
-    add(&server, "nobody", &[]);
-    let mut text = server.text();
-    assert_eq!(text.ask(&format!("AUTH nobody {SECRET}")), "OK");
-    for line in [
-        "GET k",
-        "SET k v",
-        "DELETE k",
-        "SETEX k 5 v",
-        "EXPIRE k 5",
-        "PERSIST k",
-        "TTL k",
-        "INCR k",
-        "VERSION k",
-        "CAS k 0 v",
-        "LIST k",
-        "WATCH k",
-        "TRANSFER",
-        "MEMBER remove 9",
-        "STATUS",
-        "SNAPSHOT",
-        "PING",
-    ] {
-        assert!(text.ask(line).starts_with("ERROR DENIED "), "{line}");
-    }
-    let mut scratch = [const { Vec::new() }; 6];
-    let [keys, pairs, call_, look, transaction, checks] = &mut scratch;
-    let limits = Limits::default();
-    let keys = KeyList::encode([&b"k"[..]].into_iter(), &limits, keys).unwrap();
-    let pairs = PairList::encode([(&b"k"[..], &b"v"[..])].into_iter(), &limits, pairs).unwrap();
-    Call::encode(0, [&b"INCR"[..], b"k"].into_iter(), call_);
-    Call::encode(0, [&b"INFO"[..]].into_iter(), look);
-    let mut builder = TransactionBuilder::default();
-    builder.otherwise(0, [&b"GET"[..], b"k"].into_iter());
-    builder.encode(transaction);
-    let mut builder = TransactionBuilder::default();
-    let expected = kvorum_protocol::command::Expected::Exists(true);
-    builder.check(&kvorum_protocol::command::Check { database: 0, key: b"k", expected });
-    builder.encode(checks);
-    let transaction = Transaction::decode(transaction).unwrap();
-    let checks = Transaction::decode(checks).unwrap();
-    let write = |op| Request::Write(Write::new(op));
-    let whole = Watch { database: 0, prefix: b"k", is_whole_key: true, from: None };
-    let part = SnapshotRead { index: LogIndex(0), offset: 0, bytes_max: 1 };
-    let mut connection = binary(&server, "nobody");
-    for request in [
-        write(Op::Set { key: b"k", value: b"v" }),
-        write(Op::Delete { key: b"k" }),
-        write(Op::SetMany(pairs)),
-        write(Op::DeleteMany(keys)),
-        write(Op::Call(Call::written(call_))),
-        write(Op::Transaction(transaction)),
-        Request::Read(Read::Get(b"k")),
-        Request::Read(Read::GetMany(keys)),
-        Request::Read(Read::Exists(keys)),
-        Request::Read(Read::Length(b"k")),
-        Request::Read(Read::Call(Call::written(look))),
-        Request::Read(Read::Transaction(checks)),
-        Request::Ping,
-        Request::Status,
-        Request::Transfer { to: None },
-        Request::Snapshot,
-        Request::SnapshotRead(part),
-        Request::ChangeMembers { change: "remove 9", base: None },
-        Request::Watch(whole),
-        Request::Watch(Watch { is_whole_key: false, ..whole }),
-    ] {
-        let reply = call(&mut connection, &request);
-        assert_eq!(code(&reply), Some(ErrorCode::Denied), "{request:?}: {reply:?}");
-    }
-    // Every authenticated client must be able to find the leader.
-    assert!(matches!(call(&mut connection, &Request::Members), Reply::Members(_)));
-}
-
-#[test]
-fn a_script_has_the_permissions_of_its_caller() {
-    let server = guarded();
-    add(&server, "ada", &["~a*", "+@all", "-del"]);
-    let mut ada = log_in(server.address(), "ada");
-    let script = "return redis.call(unpack(ARGV))";
-    assert_eq!(one(&mut ada, &["EVAL", script, "0", "SET", "a1", "x"]), "+OK ");
-    assert_eq!(one(&mut ada, &["EVAL_RO", script, "0", "GET", "a1"]), "$1 x ");
-    for call in [["GET", "b"], ["DEL", "a1"]] {
-        for eval in ["EVAL", "EVAL_RO"] {
-            let reply = one(&mut ada, &[&[eval, script, "0"], &call[..]].concat());
-            assert!(reply.starts_with("-ERR The user executing the script can't"), "{reply}");
-        }
-    }
-    one(&mut ada, &["MULTI"]);
-    one(&mut ada, &["EVAL", script, "0", "GET", "b"]);
-    one(&mut ada, &["EVAL", script, "0", "GET", "a1"]);
-    let reply = one(&mut ada, &["EXEC"]);
-    assert!(reply.starts_with("*2 -ERR The user") && reply.ends_with("$1 x "), "{reply}");
-}
-
-#[test]
-fn user_changes_apply_to_open_connections() {
-    let server = guarded();
-    add(&server, "ada", &["~*", "+@all"]);
-    let (mut admin, mut ada) = (log_in(server.address(), "admin"), log_in(server.address(), "ada"));
-    assert_eq!(one(&mut ada, &["GET", "k"]), "$-1 ");
-    one(&mut admin, &["ACL", "SETUSER", "ada", "-get"]);
-    assert!(one(&mut ada, &["GET", "k"]).starts_with("-NOPERM "));
-    one(&mut admin, &["ACL", "SETUSER", "ada", "off"]);
-    assert_eq!(ada.try_next(), None, "a user that is off loses its connections");
-    one(&mut admin, &["ACL", "SETUSER", "ada", "on"]);
-    let mut ada = log_in(server.address(), "ada");
-    assert_eq!(one(&mut admin, &["ACL", "DELUSER", "ada"]), ":1 ");
-    assert_eq!(ada.try_next(), None);
-    let reply = one(&mut admin, &["ACL", "SETUSER", "admin", "off"]);
-    assert!(reply.starts_with("-ERR nobody could change users any more"), "{reply}");
-    let reply = one(&mut admin, &["ACL", "DELUSER", "admin"]);
-    assert!(reply.starts_with("-ERR nobody could change users any more"), "{reply}");
-}
-
 /// Whether any file below a directory has these bytes.
 fn holds(directory: &Path, bytes: &[u8]) -> bool {
     fs::read_dir(directory).unwrap().any(|entry| {
@@ -331,46 +123,6 @@ fn holds(directory: &Path, bytes: &[u8]) -> bool {
             false => fs::read(&path).unwrap().windows(bytes.len()).any(|found| found == bytes),
         }
     })
-}
-
-#[test]
-fn users_outlive_restarts_and_no_file_has_a_password() {
-    let mut server = guarded();
-    add(&server, "ada", &["~*", "+@all"]);
-    let mut admin = log_in(server.address(), "admin");
-    one(&mut admin, &["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
-    one(&mut admin, &["ACL", "DRYRUN", "ada", "GET", "k"]);
-    let before = one(&mut admin, &["ACL", "LIST"]);
-    assert!(before.contains("#$argon2id$v=19$") && !before.contains(SECRET), "{before}");
-    assert!(!one(&mut admin, &["SLOWLOG", "GET"]).contains(SECRET));
-    assert_eq!(one(&mut admin, &["DBSIZE"]), ":0 ");
-    assert_eq!(server.text().ask("STATUS").split(' ').next(), Some("ERROR"));
-    let mut text = server.text();
-    text.ask(&format!("AUTH admin {SECRET}"));
-    assert!(text.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
-    assert!(holds(server.data(), b"$argon2id$") && !holds(server.data(), SECRET.as_bytes()));
-    server.kill();
-    server.start_again();
-    assert_eq!(one(&mut log_in(server.address(), "admin"), &["ACL", "LIST"]), before);
-}
-
-#[test]
-fn a_user_change_applies_on_all_members() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.leader();
-    let mut admin = Resp::connect(cluster.address(leader));
-    let password = format!(">{SECRET}");
-    let user = ["ACL", "SETUSER", "ada", "on", &password, "~a", "+get", "+eval"];
-    assert_eq!(one(&mut admin, &user), "+OK ");
-    for id in 1..=3 {
-        let mut ada = log_in(cluster.address(id), "ada");
-        assert!(one(&mut ada, &["GET", "b"]).starts_with("-NOPERM "), "node {id}");
-    }
-    cluster.kill(leader);
-    let leader = cluster.leader();
-    let mut ada = log_in(cluster.address(leader), "ada");
-    let reply = one(&mut ada, &["EVAL", "return redis.call('get', 'b')", "0"]);
-    assert!(reply.starts_with("-ERR The user executing the script can't"), "{reply}");
 }
 
 #[test]
@@ -462,5 +214,258 @@ fn a_change_of_permissions_applies_to_the_rest_of_its_pipeline() {
             assert_eq!(client.next(), "+OK ");
             assert!(client.next().starts_with(reply), "after {rule} at node {id}");
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn authentication_is_required_when_the_default_user_is_off() {
+        let server = guarded();
+        let mut resp = Resp::connect(server.address());
+        for words in [&["GET", "k"][..], &["PING"], &["MULTI"], &["ACL", "WHOAMI"], &["INFO"]] {
+            assert_eq!(one(&mut resp, words), "-NOAUTH Authentication required. ", "{words:?}");
+        }
+        assert!(one(&mut resp, &["HELLO", "3"]).starts_with("-NOAUTH HELLO must be called"));
+        let wrong = "-WRONGPASS invalid username-password pair or user is disabled. ";
+        assert_eq!(one(&mut resp, &["AUTH", "admin", "wrong"]), wrong);
+        assert_eq!(one(&mut resp, &["AUTH", "nobody", SECRET]), wrong);
+        assert_eq!(one(&mut resp, &["AUTH", "default", ""]), wrong);
+        assert_eq!(one(&mut resp, &["HELLO", "3", "AUTH", "admin", "wrong"]), wrong);
+        assert!(one(&mut resp, &["HELLO", "3", "AUTH", "admin", SECRET]).starts_with("%7 "));
+        assert_eq!(one(&mut resp, &["ACL", "WHOAMI"]), "$5 admin ");
+        assert_eq!(one(&mut resp, &["RESET"]), "+RESET ");
+        assert_eq!(one(&mut resp, &["GET", "k"]), "-NOAUTH Authentication required. ");
+
+        let mut text = server.text();
+        for line in ["GET k", "PING", "STATUS", "HELP", "MEMBERS", "LIST"] {
+            assert!(text.ask(line).starts_with("ERROR LOGIN_REQUIRED "), "{line}");
+        }
+        assert!(text.ask("AUTH admin wrong").starts_with("ERROR DENIED "));
+        assert_eq!(text.ask(&format!("auth admin {SECRET}")), "OK");
+        assert_eq!(text.ask("PING"), "PONG");
+
+        let mut connection = server.binary();
+        let ping = call(&mut connection, &Request::Ping);
+        assert_eq!(code(&ping), Some(ErrorCode::LoginRequired));
+        let auth = Request::Auth { user: b"admin", password: Password(b"wrong") };
+        assert_eq!(code(&call(&mut connection, &auth)), Some(ErrorCode::Denied));
+        assert_eq!(call(&mut binary(&server, "admin"), &Request::Ping), Reply::Ok);
+    }
+
+    #[test]
+    fn every_redis_command_requires_its_permission() {
+        let server = guarded();
+        add(&server, "nobody", &[]);
+        add(
+            &server,
+            "caller",
+            &["~*", "&*", "+multi", "+exec", "+discard", "+eval", "+eval_ro", "+fcall"],
+        );
+        let mut admin = log_in(server.address(), "admin");
+        let library = "#!lua name=lib\nredis.register_function('pass', function(_, args) \
+                       return redis.pcall(unpack(args)) end)";
+        assert_eq!(one(&mut admin, &["FUNCTION", "LOAD", library]), "$3 lib ");
+        let commands = all_commands(&mut admin);
+        let (mut unprivileged, mut caller) =
+            (log_in(server.address(), "nobody"), log_in(server.address(), "caller"));
+        let mut passed = Vec::new();
+        for words in &commands {
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            let finds_groups = matches!(words[..], ["shard", "map" | "slots" | "aware", ..]);
+            if FOR_ALL.contains(&words[0]) || finds_groups {
+                continue;
+            }
+            let is_refused = |reply: &str| {
+                reply.starts_with("-NOPERM ")
+                    || reply.starts_with("-ERR wrong number of arguments")
+                    || reply.starts_with("-ERR unknown subcommand")
+            };
+            let reply = one(&mut unprivileged, &words);
+            if !is_refused(&reply) {
+                passed.push(format!("{words:?}: {reply}"));
+            }
+            if ["multi", "exec", "discard", "eval", "eval_ro", "fcall"].contains(&words[0]) {
+                continue;
+            }
+            one(&mut caller, &["MULTI"]);
+            let queued = one(&mut caller, &words);
+            let done = one(&mut caller, &["EXEC"]);
+            if !is_refused(&queued) || !done.starts_with("-EXECABORT ") {
+                passed.push(format!("in MULTI: {words:?}: {queued} {done}"));
+            }
+            for call in
+                [&["EVAL", "return redis.pcall(unpack(ARGV))", "0"][..], &["FCALL", "pass", "0"]]
+            {
+                let reply = one(&mut caller, &[call, &words].concat());
+                let is_refused = reply.starts_with("-ERR The user executing the script can't")
+                    || reply.starts_with("-ERR This Redis command is not allowed from script")
+                    || reply.starts_with("-ERR Wrong number of args")
+                    || reply.starts_with("-ERR Unknown Redis command called from script");
+                if !is_refused {
+                    passed.push(format!("in {}: {words:?}: {reply}", call[0]));
+                }
+            }
+        }
+        assert!(passed.is_empty(), "{}", passed.join("\n"));
+    }
+
+    #[test]
+    fn every_text_and_binary_request_requires_its_permission() {
+        let server = guarded();
+        add(&server, "nobody", &[]);
+        let mut text = server.text();
+        assert_eq!(text.ask(&format!("AUTH nobody {SECRET}")), "OK");
+        for line in [
+            "GET k",
+            "SET k v",
+            "DELETE k",
+            "SETEX k 5 v",
+            "EXPIRE k 5",
+            "PERSIST k",
+            "TTL k",
+            "INCR k",
+            "VERSION k",
+            "CAS k 0 v",
+            "LIST k",
+            "WATCH k",
+            "TRANSFER",
+            "MEMBER remove 9",
+            "STATUS",
+            "SNAPSHOT",
+            "PING",
+        ] {
+            assert!(text.ask(line).starts_with("ERROR DENIED "), "{line}");
+        }
+        let mut scratch = [const { Vec::new() }; 6];
+        let [keys, pairs, call_, look, transaction, checks] = &mut scratch;
+        let limits = Limits::default();
+        let keys = KeyList::encode([&b"k"[..]].into_iter(), &limits, keys).unwrap();
+        let pairs = PairList::encode([(&b"k"[..], &b"v"[..])].into_iter(), &limits, pairs).unwrap();
+        Call::encode(0, [&b"INCR"[..], b"k"].into_iter(), call_);
+        Call::encode(0, [&b"INFO"[..]].into_iter(), look);
+        let mut builder = TransactionBuilder::default();
+        builder.otherwise(0, [&b"GET"[..], b"k"].into_iter());
+        builder.encode(transaction);
+        let mut builder = TransactionBuilder::default();
+        let expected = kvorum_protocol::command::Expected::Exists(true);
+        builder.check(&kvorum_protocol::command::Check { database: 0, key: b"k", expected });
+        builder.encode(checks);
+        let transaction = Transaction::decode(transaction).unwrap();
+        let checks = Transaction::decode(checks).unwrap();
+        let write = |op| Request::Write(Write::new(op));
+        let whole = Watch { database: 0, prefix: b"k", is_whole_key: true, from: None };
+        let part = SnapshotRead { index: LogIndex(0), offset: 0, bytes_max: 1 };
+        let mut connection = binary(&server, "nobody");
+        for request in [
+            write(Op::Set { key: b"k", value: b"v" }),
+            write(Op::Delete { key: b"k" }),
+            write(Op::SetMany(pairs)),
+            write(Op::DeleteMany(keys)),
+            write(Op::Call(Call::written(call_))),
+            write(Op::Transaction(transaction)),
+            Request::Read(Read::Get(b"k")),
+            Request::Read(Read::GetMany(keys)),
+            Request::Read(Read::Exists(keys)),
+            Request::Read(Read::Length(b"k")),
+            Request::Read(Read::Call(Call::written(look))),
+            Request::Read(Read::Transaction(checks)),
+            Request::Ping,
+            Request::Status,
+            Request::Transfer { to: None },
+            Request::Snapshot,
+            Request::SnapshotRead(part),
+            Request::ChangeMembers { change: "remove 9", base: None },
+            Request::Watch(whole),
+            Request::Watch(Watch { is_whole_key: false, ..whole }),
+        ] {
+            let reply = call(&mut connection, &request);
+            assert_eq!(code(&reply), Some(ErrorCode::Denied), "{request:?}: {reply:?}");
+        }
+        // Every authenticated client must be able to find the leader.
+        assert!(matches!(call(&mut connection, &Request::Members), Reply::Members(_)));
+    }
+
+    #[test]
+    fn a_script_has_the_permissions_of_its_caller() {
+        let server = guarded();
+        add(&server, "ada", &["~a*", "+@all", "-del"]);
+        let mut ada = log_in(server.address(), "ada");
+        let script = "return redis.call(unpack(ARGV))";
+        assert_eq!(one(&mut ada, &["EVAL", script, "0", "SET", "a1", "x"]), "+OK ");
+        assert_eq!(one(&mut ada, &["EVAL_RO", script, "0", "GET", "a1"]), "$1 x ");
+        for call in [["GET", "b"], ["DEL", "a1"]] {
+            for eval in ["EVAL", "EVAL_RO"] {
+                let reply = one(&mut ada, &[&[eval, script, "0"], &call[..]].concat());
+                assert!(reply.starts_with("-ERR The user executing the script can't"), "{reply}");
+            }
+        }
+        one(&mut ada, &["MULTI"]);
+        one(&mut ada, &["EVAL", script, "0", "GET", "b"]);
+        one(&mut ada, &["EVAL", script, "0", "GET", "a1"]);
+        let reply = one(&mut ada, &["EXEC"]);
+        assert!(reply.starts_with("*2 -ERR The user") && reply.ends_with("$1 x "), "{reply}");
+    }
+
+    #[test]
+    fn user_changes_apply_to_open_connections() {
+        let server = guarded();
+        add(&server, "ada", &["~*", "+@all"]);
+        let (mut admin, mut ada) =
+            (log_in(server.address(), "admin"), log_in(server.address(), "ada"));
+        assert_eq!(one(&mut ada, &["GET", "k"]), "$-1 ");
+        one(&mut admin, &["ACL", "SETUSER", "ada", "-get"]);
+        assert!(one(&mut ada, &["GET", "k"]).starts_with("-NOPERM "));
+        one(&mut admin, &["ACL", "SETUSER", "ada", "off"]);
+        assert_eq!(ada.try_next(), None, "a user that is off loses its connections");
+        one(&mut admin, &["ACL", "SETUSER", "ada", "on"]);
+        let mut ada = log_in(server.address(), "ada");
+        assert_eq!(one(&mut admin, &["ACL", "DELUSER", "ada"]), ":1 ");
+        assert_eq!(ada.try_next(), None);
+        let reply = one(&mut admin, &["ACL", "SETUSER", "admin", "off"]);
+        assert!(reply.starts_with("-ERR nobody could change users any more"), "{reply}");
+        let reply = one(&mut admin, &["ACL", "DELUSER", "admin"]);
+        assert!(reply.starts_with("-ERR nobody could change users any more"), "{reply}");
+    }
+
+    #[test]
+    fn users_outlive_restarts_and_no_file_has_a_password() {
+        let mut server = guarded();
+        add(&server, "ada", &["~*", "+@all"]);
+        let mut admin = log_in(server.address(), "admin");
+        one(&mut admin, &["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+        one(&mut admin, &["ACL", "DRYRUN", "ada", "GET", "k"]);
+        let before = one(&mut admin, &["ACL", "LIST"]);
+        assert!(before.contains("#$argon2id$v=19$") && !before.contains(SECRET), "{before}");
+        assert!(!one(&mut admin, &["SLOWLOG", "GET"]).contains(SECRET));
+        assert_eq!(one(&mut admin, &["DBSIZE"]), ":0 ");
+        assert_eq!(server.text().ask("STATUS").split(' ').next(), Some("ERROR"));
+        let mut text = server.text();
+        text.ask(&format!("AUTH admin {SECRET}"));
+        assert!(text.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+        assert!(holds(server.data(), b"$argon2id$") && !holds(server.data(), SECRET.as_bytes()));
+        server.kill();
+        server.start_again();
+        assert_eq!(one(&mut log_in(server.address(), "admin"), &["ACL", "LIST"]), before);
+    }
+
+    #[test]
+    fn a_user_change_applies_on_all_members() {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader();
+        let mut admin = Resp::connect(cluster.address(leader));
+        let password = format!(">{SECRET}");
+        let user = ["ACL", "SETUSER", "ada", "on", &password, "~a", "+get", "+eval"];
+        assert_eq!(one(&mut admin, &user), "+OK ");
+        for id in 1..=3 {
+            let mut ada = log_in(cluster.address(id), "ada");
+            assert!(one(&mut ada, &["GET", "b"]).starts_with("-NOPERM "), "node {id}");
+        }
+        cluster.kill(leader);
+        let leader = cluster.leader();
+        let mut ada = log_in(cluster.address(leader), "ada");
+        let reply = one(&mut ada, &["EVAL", "return redis.call('get', 'b')", "0"]);
+        assert!(reply.starts_with("-ERR The user executing the script can't"), "{reply}");
     }
 }

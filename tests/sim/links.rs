@@ -31,13 +31,6 @@ const INTERVAL: Time = 25 * MILLISECOND;
 
 type World = crate::world::World<Links>;
 
-#[test]
-fn writes_go_on_and_members_catch_up_or_report() {
-    let count = if kvorum_test_support::is_exhaustive() { 60 } else { 4 };
-    crate::run(SEEDS.start..SEEDS.start + count, |_| {});
-    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::Snapshot));
-}
-
 #[derive(Debug)]
 pub struct Options {
     voters: usize,
@@ -267,5 +260,16 @@ impl World {
         };
         let has_all = |node: &Node| self.test.acknowledged.iter().all(|it| has(node, it));
         self.require(self.nodes().all(has_all), "each member has the acknowledged writes")
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn writes_go_on_and_members_catch_up_or_report() {
+        let count = if kvorum_test_support::is_exhaustive() { 60 } else { 4 };
+        crate::run(SEEDS.start..SEEDS.start + count, |_| {});
+        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::Snapshot));
     }
 }

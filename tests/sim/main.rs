@@ -102,35 +102,6 @@ fn run(seeds: Range<u64>, progress: impl FnMut(&runner::Total) + Send) {
 }
 
 #[test]
-fn whole_clusters_keep_all_invariants() {
-    if variable("KVORUM_SIM_SEED").is_some() {
-        return;
-    }
-    if variable("KVORUM_SIM_FOREVER").is_none() {
-        let chosen = variable("KVORUM_SIM_SEEDS").map(|text| seeds(&text));
-        return run(chosen.unwrap_or(SEEDS), |_| {});
-    }
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let start = u64::from(now.expect("the clock is set").subsec_nanos()) << 20;
-    println!("from seed {start} on");
-    run(start..u64::MAX, |total| {
-        if total.seeds.is_multiple_of(500) {
-            println!("{total}");
-        }
-    });
-}
-
-#[test]
-fn a_fit_majority_writes_while_other_disks_are_full_or_stalled() {
-    run(SICK_SEEDS..SICK_SEEDS + 18, |_| {});
-}
-
-#[test]
-fn reads_under_a_lease_are_linearizable() {
-    run(LEASE_SEEDS..LEASE_SEEDS + 12, |_| {});
-}
-
-#[test]
 fn no_write_comes_between_a_pinned_read_and_its_write() {
     for first in [PINNED_SEEDS, PINNED_SEEDS + LEASE_SEEDS] {
         run(first..first + 8, |_| {});
@@ -182,4 +153,37 @@ fn replay() {
     let report = runner::replay(number(&seed), bug(), lines);
     println!("{report}");
     assert!(report.result.is_ok(), "seed {seed} fails");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn whole_clusters_keep_all_invariants() {
+        if variable("KVORUM_SIM_SEED").is_some() {
+            return;
+        }
+        if variable("KVORUM_SIM_FOREVER").is_none() {
+            let chosen = variable("KVORUM_SIM_SEEDS").map(|text| seeds(&text));
+            return run(chosen.unwrap_or(SEEDS), |_| {});
+        }
+        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let start = u64::from(now.expect("the clock is set").subsec_nanos()) << 20;
+        println!("from seed {start} on");
+        run(start..u64::MAX, |total| {
+            if total.seeds.is_multiple_of(500) {
+                println!("{total}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_fit_majority_writes_while_other_disks_are_full_or_stalled() {
+        run(SICK_SEEDS..SICK_SEEDS + 18, |_| {});
+    }
+
+    #[test]
+    fn reads_under_a_lease_are_linearizable() {
+        run(LEASE_SEEDS..LEASE_SEEDS + 12, |_| {});
+    }
 }

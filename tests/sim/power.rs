@@ -43,14 +43,6 @@ const READER: Origin = Origin::Client(3);
 
 type World = crate::world::World<Power>;
 
-#[test]
-fn writes_are_lost_only_as_their_level_allows() {
-    let count = if kvorum_test_support::is_exhaustive() { 1000 } else { 30 };
-    crate::run(SEEDS.start..SEEDS.start + count, |_| {});
-    crate::run(SCRIPTED_SEEDS.start..SCRIPTED_SEEDS.start + count / 2, |_| {});
-    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::LaggingVoter));
-}
-
 #[derive(Debug)]
 pub struct Options {
     /// Each start of a process draws one of these.
@@ -498,5 +490,17 @@ impl World {
             self.machines[place].process = Some(process);
         }
         Ok(())
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn writes_are_lost_only_as_their_level_allows() {
+        let count = if kvorum_test_support::is_exhaustive() { 1000 } else { 30 };
+        crate::run(SEEDS.start..SEEDS.start + count, |_| {});
+        crate::run(SCRIPTED_SEEDS.start..SCRIPTED_SEEDS.start + count / 2, |_| {});
+        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::LaggingVoter));
     }
 }

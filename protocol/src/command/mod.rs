@@ -548,22 +548,26 @@ mod tests {
         assert!(matches!(KeyList::decode(&too_many), Err(DecodeError::TooLarge { .. })));
     }
 
-    /// A log is read by releases that take no longer lists.
-    #[test]
-    fn a_list_for_a_read_may_be_longer_than_one_for_the_log() {
-        let (limits, mut scratch) = (Limits::default(), Vec::new());
-        let keys = |count| std::iter::repeat_n(&b"k"[..], count);
-        for count in [KEYS_PER_REQUEST_MAX + 1, KEYS_PER_READ_MAX] {
-            let too_many = DecodeError::TooLarge { what: "keys", limit: KEYS_PER_REQUEST_MAX };
-            assert_eq!(KeyList::encode(keys(count), &limits, &mut scratch), Err(too_many));
-            let list = KeyList::encode_for_read(keys(count), &limits, &mut scratch).unwrap();
-            assert_eq!((list.len(), list.iter().count()), (count, count));
-            assert_eq!(KeyList::decode_for_read(list.as_bytes()), Ok(list));
-            let mut bytes = Vec::new();
-            Command::new(Op::DeleteMany(list)).encode(&mut bytes);
-            assert_eq!(Command::decode(&bytes), Err(too_many));
+    mod slow {
+        use super::*;
+
+        /// A log is read by releases that take no longer lists.
+        #[test]
+        fn a_list_for_a_read_may_be_longer_than_one_for_the_log() {
+            let (limits, mut scratch) = (Limits::default(), Vec::new());
+            let keys = |count| std::iter::repeat_n(&b"k"[..], count);
+            for count in [KEYS_PER_REQUEST_MAX + 1, KEYS_PER_READ_MAX] {
+                let too_many = DecodeError::TooLarge { what: "keys", limit: KEYS_PER_REQUEST_MAX };
+                assert_eq!(KeyList::encode(keys(count), &limits, &mut scratch), Err(too_many));
+                let list = KeyList::encode_for_read(keys(count), &limits, &mut scratch).unwrap();
+                assert_eq!((list.len(), list.iter().count()), (count, count));
+                assert_eq!(KeyList::decode_for_read(list.as_bytes()), Ok(list));
+                let mut bytes = Vec::new();
+                Command::new(Op::DeleteMany(list)).encode(&mut bytes);
+                assert_eq!(Command::decode(&bytes), Err(too_many));
+            }
+            let too_many = keys(KEYS_PER_READ_MAX + 1);
+            assert!(KeyList::encode_for_read(too_many, &limits, &mut scratch).is_err());
         }
-        let too_many = keys(KEYS_PER_READ_MAX + 1);
-        assert!(KeyList::encode_for_read(too_many, &limits, &mut scratch).is_err());
     }
 }

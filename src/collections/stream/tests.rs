@@ -238,70 +238,6 @@ fn change(seed: u64, steps: usize, stream: &mut Stream, model: &mut Model) {
 }
 
 #[test]
-fn a_stream_behaves_like_its_model_and_like_its_snapshot() {
-    let mut rng = SmallRng::seed_from_u64(0);
-    let (mut stream, mut model) = (Stream::default(), Model::default());
-    for round in 0..40 {
-        let (before, model_before) = (stream.clone(), model.clone());
-        let mut loaded = load(&pieces(&stream, rng.random_range(1..3000))).unwrap();
-        change(round, 150, &mut loaded, &mut model.clone());
-        change(round, 150, &mut stream, &mut model);
-        assert_eq!(read(&stream), model);
-        assert_eq!(read(&before), model_before, "a clone has changed");
-        assert_eq!(pieces(&loaded, usize::MAX), pieces(&stream, usize::MAX));
-        assert_eq!(
-            (loaded.summary(), loaded.heap_bytes()),
-            (stream.summary(), stream.heap_bytes())
-        );
-
-        let (start, end) = (random_id(&mut rng, &stream), random_id(&mut rng, &stream));
-        let ids = model.entries.keys().copied().filter(|id| (start..=end).contains(id));
-        assert!(stream.entries(start..=end).map(|entry| entry.id).eq(ids.clone()));
-        assert!(stream.entries_rev(start..=end).map(|entry| entry.id).eq(ids.rev()));
-        assert_eq!(stream.entry(start).is_some(), model.entries.contains_key(&start));
-        assert_eq!(stream.has_entry_after(end), model.entries.keys().any(|id| *id > end));
-        for group in stream.groups() {
-            let ids = model.groups[group.name].pending.keys().copied();
-            let pending = stream.pending(group.key, start..=end).map(|pending| pending.id);
-            assert!(pending.eq(ids.filter(|id| (start..=end).contains(id))));
-        }
-    }
-    assert!(stream.block_count() > 10);
-}
-
-#[test]
-fn a_damaged_piece_is_rejected_or_gives_a_sound_stream() {
-    // Any bytes are valid in a value, so the piece must consist mostly of its structure.
-    let streams = (1..100).filter_map(|seed| {
-        let (mut stream, mut model) = (Stream::default(), Model::default());
-        change(seed, 12, &mut stream, &mut model);
-        let has_pending = model.groups.values().any(|group| !group.pending.is_empty());
-        (has_pending && !model.entries.is_empty() && !model.producers.is_empty()).then_some(stream)
-    });
-    let stream = streams.min_by_key(|stream| pieces(stream, usize::MAX)[0].len()).unwrap();
-    let mut rejected = 0;
-    let [piece] = &pieces(&stream, usize::MAX)[..] else { panic!("one piece was asked for") };
-    for (at, byte) in (0..piece.len()).flat_map(|at| [0, 1, 3, 0x80, 0xff].map(|byte| (at, byte))) {
-        let mut damaged = piece.clone();
-        damaged[at] = byte;
-        let Ok(mut stream) = load(std::slice::from_ref(&damaged)) else {
-            rejected += 1;
-            continue;
-        };
-        assert_eq!(
-            damaged == *piece,
-            stream.summary() == load(std::slice::from_ref(piece)).unwrap().summary()
-        );
-        let mut model = read(&stream);
-        if stream.metadata().last_id.ms < 1 << 60 {
-            change(1, 5, &mut stream, &mut model);
-            assert_eq!(read(&load(&pieces(&stream, 100)).unwrap()), model);
-        }
-    }
-    assert!(rejected > piece.len(), "{rejected} of {} bytes", piece.len());
-}
-
-#[test]
 fn records_must_fit_the_earlier_ones() {
     let mut stream = Stream::default();
     (1..=101).for_each(|ms| stream.append(id(ms), [(&b"f"[..], &b"v"[..])].into_iter()).unwrap());
@@ -353,31 +289,6 @@ fn the_file_format_is_fixed() {
     assert_eq!(stream.summary().digest, records.iter().map(term).fold(0, u64::wrapping_add));
 }
 
-/// The limits are the `MEMORY USAGE` of Redis 8.8 per entry, for the same entries. Long values fill
-/// equal allocations in both.
-#[test]
-fn entries_take_no_more_memory_than_in_redis() {
-    type Value = fn(u64) -> String;
-    let shapes: [(&[&str], Value, f64); 3] = [
-        (&["field"], |n| format!("v{n:015}"), 26.7),
-        (&["sensor", "temperature", "humidity", "pressure"], |n| (n % 4000).to_string(), 21.0),
-        (&["payload"], |n| format!("v{n:0199}"), 216.2 * 1.002),
-    ];
-    for (names, value, limit) in shapes {
-        let mut stream = Stream::default();
-        for n in 0..20_000 {
-            let (id, value) = (StreamId { ms: 1_700_000_000_000 + n / 4, seq: n % 4 }, value(n));
-            stream
-                .append(id, names.iter().map(|name| (name.as_bytes(), value.as_bytes())))
-                .unwrap();
-        }
-        let allocated = stream.sealed.verify() as f64;
-        println!("{names:?}: {:.1} bytes per entry", allocated / 20_000.0);
-        assert!(allocated / 20_000.0 < limit);
-        assert!((0.85..1.15).contains(&(stream.heap_bytes() as f64 / allocated)), "{names:?}");
-    }
-}
-
 #[test]
 fn a_stream_is_freed_in_slices() {
     let mut stream = Stream::default();
@@ -386,4 +297,101 @@ fn a_stream_is_freed_in_slices() {
     let Collection::Large(large) = stream.into() else { panic!("a stream is large") };
     let mut garbage = large.into_garbage();
     assert!((0..).find(|_| garbage.free(10)) >= Some(9));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_stream_behaves_like_its_model_and_like_its_snapshot() {
+        let mut rng = SmallRng::seed_from_u64(0);
+        let (mut stream, mut model) = (Stream::default(), Model::default());
+        for round in 0..40 {
+            let (before, model_before) = (stream.clone(), model.clone());
+            let mut loaded = load(&pieces(&stream, rng.random_range(1..3000))).unwrap();
+            change(round, 150, &mut loaded, &mut model.clone());
+            change(round, 150, &mut stream, &mut model);
+            assert_eq!(read(&stream), model);
+            assert_eq!(read(&before), model_before, "a clone has changed");
+            assert_eq!(pieces(&loaded, usize::MAX), pieces(&stream, usize::MAX));
+            assert_eq!(
+                (loaded.summary(), loaded.heap_bytes()),
+                (stream.summary(), stream.heap_bytes())
+            );
+
+            let (start, end) = (random_id(&mut rng, &stream), random_id(&mut rng, &stream));
+            let ids = model.entries.keys().copied().filter(|id| (start..=end).contains(id));
+            assert!(stream.entries(start..=end).map(|entry| entry.id).eq(ids.clone()));
+            assert!(stream.entries_rev(start..=end).map(|entry| entry.id).eq(ids.rev()));
+            assert_eq!(stream.entry(start).is_some(), model.entries.contains_key(&start));
+            assert_eq!(stream.has_entry_after(end), model.entries.keys().any(|id| *id > end));
+            for group in stream.groups() {
+                let ids = model.groups[group.name].pending.keys().copied();
+                let pending = stream.pending(group.key, start..=end).map(|pending| pending.id);
+                assert!(pending.eq(ids.filter(|id| (start..=end).contains(id))));
+            }
+        }
+        assert!(stream.block_count() > 10);
+    }
+
+    #[test]
+    fn a_damaged_piece_is_rejected_or_gives_a_sound_stream() {
+        // Any bytes are valid in a value, so the piece must consist mostly of its structure.
+        let streams = (1..100).filter_map(|seed| {
+            let (mut stream, mut model) = (Stream::default(), Model::default());
+            change(seed, 12, &mut stream, &mut model);
+            let has_pending = model.groups.values().any(|group| !group.pending.is_empty());
+            (has_pending && !model.entries.is_empty() && !model.producers.is_empty())
+                .then_some(stream)
+        });
+        let stream = streams.min_by_key(|stream| pieces(stream, usize::MAX)[0].len()).unwrap();
+        let mut rejected = 0;
+        let [piece] = &pieces(&stream, usize::MAX)[..] else { panic!("one piece was asked for") };
+        for (at, byte) in
+            (0..piece.len()).flat_map(|at| [0, 1, 3, 0x80, 0xff].map(|byte| (at, byte)))
+        {
+            let mut damaged = piece.clone();
+            damaged[at] = byte;
+            let Ok(mut stream) = load(std::slice::from_ref(&damaged)) else {
+                rejected += 1;
+                continue;
+            };
+            assert_eq!(
+                damaged == *piece,
+                stream.summary() == load(std::slice::from_ref(piece)).unwrap().summary()
+            );
+            let mut model = read(&stream);
+            if stream.metadata().last_id.ms < 1 << 60 {
+                change(1, 5, &mut stream, &mut model);
+                assert_eq!(read(&load(&pieces(&stream, 100)).unwrap()), model);
+            }
+        }
+        assert!(rejected > piece.len(), "{rejected} of {} bytes", piece.len());
+    }
+
+    /// The limits are the `MEMORY USAGE` of Redis 8.8 per entry, for the same entries. Long values
+    /// fill equal allocations in both.
+    #[test]
+    fn entries_take_no_more_memory_than_in_redis() {
+        type Value = fn(u64) -> String;
+        let shapes: [(&[&str], Value, f64); 3] = [
+            (&["field"], |n| format!("v{n:015}"), 26.7),
+            (&["sensor", "temperature", "humidity", "pressure"], |n| (n % 4000).to_string(), 21.0),
+            (&["payload"], |n| format!("v{n:0199}"), 216.2 * 1.002),
+        ];
+        for (names, value, limit) in shapes {
+            let mut stream = Stream::default();
+            for n in 0..20_000 {
+                let (id, value) =
+                    (StreamId { ms: 1_700_000_000_000 + n / 4, seq: n % 4 }, value(n));
+                stream
+                    .append(id, names.iter().map(|name| (name.as_bytes(), value.as_bytes())))
+                    .unwrap();
+            }
+            let allocated = stream.sealed.verify() as f64;
+            println!("{names:?}: {:.1} bytes per entry", allocated / 20_000.0);
+            assert!(allocated / 20_000.0 < limit);
+            assert!((0.85..1.15).contains(&(stream.heap_bytes() as f64 / allocated)), "{names:?}");
+        }
+    }
 }

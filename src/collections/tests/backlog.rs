@@ -68,38 +68,6 @@ fn reload(large: &Large, bytes_max: usize) -> Large {
 }
 
 #[test]
-fn pages_change_no_result() {
-    for (seed, kind) in (0..24).zip([Kind::List, Kind::Stream].into_iter().cycle()) {
-        let rng = &mut seeded(seed);
-        let mut resident = filled(kind, pick(rng, &[200, 200, 4000]));
-        let mut paged = resident.clone();
-        for round in 0..40 {
-            let (base, records) = (paged.clone(), paged.backlog().unwrap().records());
-            let (count, bytes) = (pick(rng, &[1, 5, 3000]), pick(rng, &[1, 300, 9000, 99_000]));
-            page_out(&mut paged, rng.random_range(0..=records) / 2, count, bytes);
-            let writes = pick(rng, &[1, 10, 200]);
-            [resident, paged] = [resident, paged].map(|it| write(&mut seeded(round), &it, writes));
-            let expected = contents(&resident);
-            assert_eq!((contents(&paged), paged.size()), (expected.clone(), expected.0.bytes));
-            let (own, other) = (paged.backlog().unwrap(), resident.backlog().unwrap());
-            assert_eq!((own.total(), paged.heap_bytes()), (other.total(), resident.heap_bytes()));
-            let summaries = pages(&paged).into_iter().map(|page| page.contents.summary);
-            assert_eq!(own.paged(), summaries.fold(Summary::default(), |sum, it| sum + it));
-
-            let mut copy = base.clone();
-            chunks(&base, &paged, 5000).iter().for_each(|it| copy.apply_changes(it).unwrap());
-            assert_eq!(contents(&copy), expected);
-            paged.release_pages();
-            pages(&paged).iter().for_each(|page| _ = take_reads(page));
-            let copy = reload(&paged, pick(rng, &[1, 1000, 64_000]));
-            assert_eq!(pages(&copy).iter().map(take_reads).sum::<usize>(), 0);
-            assert_eq!(contents(&copy), expected);
-            paged = if round % 5 == 0 { copy } else { paged };
-        }
-    }
-}
-
-#[test]
 fn pushes_and_trims_read_only_the_pages_that_they_change() {
     let mut list = filled(Kind::List, 10_000);
     page_out(&mut list, 0, usize::from(u8::MAX), 10_000);
@@ -135,5 +103,45 @@ fn a_range_of_a_stream_reads_only_the_predicted_pages() {
         assert_eq!(pages(&large).iter().map(take_reads).sum::<usize>(), 0, "{ids:?} {is_reversed}");
         assert!(predicted.len() <= 6 + read / 36, "{predicted:?} for {read}");
         large.release_pages();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn pages_change_no_result() {
+        for (seed, kind) in (0..24).zip([Kind::List, Kind::Stream].into_iter().cycle()) {
+            let rng = &mut seeded(seed);
+            let mut resident = filled(kind, pick(rng, &[200, 200, 4000]));
+            let mut paged = resident.clone();
+            for round in 0..40 {
+                let (base, records) = (paged.clone(), paged.backlog().unwrap().records());
+                let (count, bytes) = (pick(rng, &[1, 5, 3000]), pick(rng, &[1, 300, 9000, 99_000]));
+                page_out(&mut paged, rng.random_range(0..=records) / 2, count, bytes);
+                let writes = pick(rng, &[1, 10, 200]);
+                [resident, paged] =
+                    [resident, paged].map(|it| write(&mut seeded(round), &it, writes));
+                let expected = contents(&resident);
+                assert_eq!((contents(&paged), paged.size()), (expected.clone(), expected.0.bytes));
+                let (own, other) = (paged.backlog().unwrap(), resident.backlog().unwrap());
+                assert_eq!(
+                    (own.total(), paged.heap_bytes()),
+                    (other.total(), resident.heap_bytes())
+                );
+                let summaries = pages(&paged).into_iter().map(|page| page.contents.summary);
+                assert_eq!(own.paged(), summaries.fold(Summary::default(), |sum, it| sum + it));
+
+                let mut copy = base.clone();
+                chunks(&base, &paged, 5000).iter().for_each(|it| copy.apply_changes(it).unwrap());
+                assert_eq!(contents(&copy), expected);
+                paged.release_pages();
+                pages(&paged).iter().for_each(|page| _ = take_reads(page));
+                let copy = reload(&paged, pick(rng, &[1, 1000, 64_000]));
+                assert_eq!(pages(&copy).iter().map(take_reads).sum::<usize>(), 0);
+                assert_eq!(contents(&copy), expected);
+                paged = if round % 5 == 0 { copy } else { paged };
+            }
+        }
     }
 }

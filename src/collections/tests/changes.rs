@@ -99,27 +99,6 @@ fn next_target(rng: &mut SmallRng, versions: &[Large]) -> Large {
 }
 
 #[test]
-fn a_copy_follows_any_sequence_of_versions_and_can_restart_after_every_chunk() {
-    for kind in ALL_KINDS {
-        let mut rng = seeded(kind as u64);
-        let (mut versions, mut copy) = (vec![Large::new(kind)], Large::new(kind));
-        for _ in 0..100 {
-            let target = next_target(&mut rng, &versions);
-            let bytes_max = pick(&mut rng, &[0, 600, 5000, usize::MAX]);
-            for chunk in chunks(versions.last().unwrap(), &target, bytes_max) {
-                assert!(chunk.len() <= bytes_max.max(4200));
-                copy.apply_changes(&chunk).unwrap();
-                if !chunk.is_empty() && (bytes_max > 0 || rng.random_ratio(1, 20)) {
-                    copy = rebuild(&copy, 1000);
-                }
-            }
-            assert_eq!(contents(&copy), contents(&target), "{kind:?}");
-            versions.push(target);
-        }
-    }
-}
-
-#[test]
 fn a_stream_replaces_one_whose_serial_numbers_identify_other_members() {
     let [base, target] = [b"old", b"new"].map(|group| {
         let mut large = Large::new(Kind::Stream);
@@ -183,32 +162,6 @@ fn assert_cheap(base: &Large, target: &Large, steps_max: usize) {
 }
 
 #[test]
-fn a_small_change_to_a_big_collection_takes_few_steps() {
-    // A leaf holds 10 of these elements, so reading all of them would take 2,000 steps.
-    const LEN: u32 = 20_000;
-    let prefix = "x".repeat(190);
-    for kind in KINDS {
-        let mut collection = numbered(kind, &prefix, LEN);
-        let base = collection.make_large().clone();
-        assert_cheap(&base, &base, 1);
-        add(&mut collection, b"new", 1);
-        collection.remove_range(5000..5001);
-        assert_cheap(&base, collection.make_large(), 250);
-    }
-    let mut large = Large::new(Kind::Stream);
-    for _ in 0..LEN {
-        let id = append(large.stream_mut(), prefix.as_bytes());
-        deliver(large.stream_mut(), b"group", b"consumer", id);
-    }
-    let (base, stream) = (large.clone(), large.stream_mut());
-    let group = stream.group(b"group").unwrap().key;
-    stream.remove(id(0)..=id(20));
-    stream.remove_pending(group, id(1));
-    deliver(stream, b"group", b"other", id(7));
-    assert_cheap(&base, &large, 500);
-}
-
-#[test]
 fn a_queue_sends_neither_its_equal_nor_its_long_elements_again() {
     for (len, item) in [(20_000, &[b'x'; 190][..]), (20_000, b""), (50, &[b'x'; 3000])] {
         let mut list = Collection::Large(Large::new(Kind::List));
@@ -217,5 +170,56 @@ fn a_queue_sends_neither_its_equal_nor_its_long_elements_again() {
         list.list_mut().insert(0, item);
         list.remove_range(len..len + 1);
         assert_cheap(&base, list.make_large(), 250);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_copy_follows_any_sequence_of_versions_and_can_restart_after_every_chunk() {
+        for kind in ALL_KINDS {
+            let mut rng = seeded(kind as u64);
+            let (mut versions, mut copy) = (vec![Large::new(kind)], Large::new(kind));
+            for _ in 0..100 {
+                let target = next_target(&mut rng, &versions);
+                let bytes_max = pick(&mut rng, &[0, 600, 5000, usize::MAX]);
+                for chunk in chunks(versions.last().unwrap(), &target, bytes_max) {
+                    assert!(chunk.len() <= bytes_max.max(4200));
+                    copy.apply_changes(&chunk).unwrap();
+                    if !chunk.is_empty() && (bytes_max > 0 || rng.random_ratio(1, 20)) {
+                        copy = rebuild(&copy, 1000);
+                    }
+                }
+                assert_eq!(contents(&copy), contents(&target), "{kind:?}");
+                versions.push(target);
+            }
+        }
+    }
+
+    #[test]
+    fn a_small_change_to_a_big_collection_takes_few_steps() {
+        // A leaf holds 10 of these elements, so reading all of them would take 2,000 steps.
+        const LEN: u32 = 20_000;
+        let prefix = "x".repeat(190);
+        for kind in KINDS {
+            let mut collection = numbered(kind, &prefix, LEN);
+            let base = collection.make_large().clone();
+            assert_cheap(&base, &base, 1);
+            add(&mut collection, b"new", 1);
+            collection.remove_range(5000..5001);
+            assert_cheap(&base, collection.make_large(), 250);
+        }
+        let mut large = Large::new(Kind::Stream);
+        for _ in 0..LEN {
+            let id = append(large.stream_mut(), prefix.as_bytes());
+            deliver(large.stream_mut(), b"group", b"consumer", id);
+        }
+        let (base, stream) = (large.clone(), large.stream_mut());
+        let group = stream.group(b"group").unwrap().key;
+        stream.remove(id(0)..=id(20));
+        stream.remove_pending(group, id(1));
+        deliver(stream, b"group", b"other", id(7));
+        assert_cheap(&base, &large, 500);
     }
 }

@@ -156,33 +156,6 @@ fn exercise(mut collection: Collection) {
 }
 
 #[test]
-fn mutated_bytes_are_rejected_or_usable() {
-    let mut rng = seeded(1);
-    let (mut accepted_packed, mut accepted_pieces) = (0, 0);
-    for (source, prefix) in KINDS.into_iter().flat_map(|kind| [(kind, ""), (kind, "member")]) {
-        let collection = numbered(source, prefix, 6);
-        let Collection::Packed(_, packed) = collection.clone() else { panic!() };
-        let piece = piece_bytes(collection);
-        for _ in 0..10_000 {
-            let other = pick(&mut rng, &KINDS);
-            let kind = pick(&mut rng, &[source, source, other]);
-            let bytes = mutate(&mut rng, &packed);
-            if check_packed(kind, &bytes).is_ok() {
-                accepted_packed += 1;
-                exercise(Collection::Packed(kind, bytes));
-            }
-            if let Ok(piece) = Piece::check(kind, &mutate(&mut rng, &piece)) {
-                accepted_pieces += 1;
-                let mut large = Large::new(kind);
-                assert_eq!(large.extend(piece).is_ok(), large.summary() == piece.summary());
-                exercise(Collection::Large(large));
-            }
-        }
-    }
-    assert!(accepted_packed > 5000 && accepted_pieces > 5000);
-}
-
-#[test]
 fn pieces_append_to_the_buffer_and_ignore_later_writes() {
     fn sendable<T: Send + Sync + 'static>(value: T) -> T {
         value
@@ -195,4 +168,35 @@ fn pieces_append_to_the_buffer_and_ignore_later_writes() {
     assert_eq!(bytes, b"header\x010\x011\x012");
     assert!(sendable(collection.make_large().clone().into_garbage()).free(0));
     assert_eq!(size_of::<Large>(), size_of::<usize>());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn mutated_bytes_are_rejected_or_usable() {
+        let mut rng = seeded(1);
+        let (mut accepted_packed, mut accepted_pieces) = (0, 0);
+        for (source, prefix) in KINDS.into_iter().flat_map(|kind| [(kind, ""), (kind, "member")]) {
+            let collection = numbered(source, prefix, 6);
+            let Collection::Packed(_, packed) = collection.clone() else { panic!() };
+            let piece = piece_bytes(collection);
+            for _ in 0..10_000 {
+                let other = pick(&mut rng, &KINDS);
+                let kind = pick(&mut rng, &[source, source, other]);
+                let bytes = mutate(&mut rng, &packed);
+                if check_packed(kind, &bytes).is_ok() {
+                    accepted_packed += 1;
+                    exercise(Collection::Packed(kind, bytes));
+                }
+                if let Ok(piece) = Piece::check(kind, &mutate(&mut rng, &piece)) {
+                    accepted_pieces += 1;
+                    let mut large = Large::new(kind);
+                    assert_eq!(large.extend(piece).is_ok(), large.summary() == piece.summary());
+                    exercise(Collection::Large(large));
+                }
+            }
+        }
+        assert!(accepted_packed > 5000 && accepted_pieces > 5000);
+    }
 }

@@ -14,24 +14,6 @@ fn insert(collection: &mut Collection, id: u32, rng: &mut SmallRng) {
 }
 
 #[test]
-fn large_collections_meet_their_targets() {
-    let mut rng = seeded(1);
-    for (kind, target) in KINDS.into_iter().zip([50.0, 30.0, 72.0, 18.4]) {
-        let mut collection = Collection::new(kind);
-        // Leaves split in waves, so the sizes sample one doubling.
-        for len in 1..=40_000 {
-            insert(&mut collection, len, &mut rng);
-            if len > 20_000 && len % 5000 == 0 {
-                let large = collection.make_large();
-                let (allocated, estimate) = (large.verify() as f64, large.heap_bytes() as f64);
-                assert!(allocated / f64::from(len) < target, "{kind:?}: {allocated} / {len}");
-                assert!((0.9..1.1).contains(&(estimate / allocated)), "{kind:?}: {estimate}");
-            }
-        }
-    }
-}
-
-#[test]
 fn removing_elements_returns_memory() {
     let mut collection = numbered(Kind::Set, "member", 20_000);
     let full = collection.make_large().verify();
@@ -58,5 +40,27 @@ fn relocation_moves_every_record_in_steps_and_changes_none() {
         moved.verify();
         assert!(moved == build() && steps > 3, "{kind:?}: {steps}");
         assert!(places(&moved).iter().zip(before).all(|(new, old)| *new != old), "{kind:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn large_collections_meet_their_targets() {
+        let mut rng = seeded(1);
+        for (kind, target) in KINDS.into_iter().zip([50.0, 30.0, 72.0, 18.4]) {
+            let mut collection = Collection::new(kind);
+            // Leaves split in waves, so the sizes sample one doubling.
+            for len in 1..=40_000 {
+                insert(&mut collection, len, &mut rng);
+                if len > 20_000 && len % 5000 == 0 {
+                    let large = collection.make_large();
+                    let (allocated, estimate) = (large.verify() as f64, large.heap_bytes() as f64);
+                    assert!(allocated / f64::from(len) < target, "{kind:?}: {allocated} / {len}");
+                    assert!((0.9..1.1).contains(&(estimate / allocated)), "{kind:?}: {estimate}");
+                }
+            }
+        }
     }
 }

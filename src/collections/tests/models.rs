@@ -207,107 +207,6 @@ fn run(kind: Kind, step: fn(&mut Random, &mut Collection, &mut Model, bool)) {
 }
 
 #[test]
-fn hashes_match_the_model() {
-    run(Kind::Hash, |random, collection, model, inserts| {
-        let (mut hash, name) = (collection.hash_mut(), random.bytes());
-        let found = model.rank(&name);
-        assert_eq!(hash.view().get(&name), found.map(|rank| model.entries[rank].field()));
-        if let Some(rank) = found {
-            assert_eq!(hash.view().nth(rank), model.entries[rank].field());
-        }
-        let time = random.rng.random_range(0..50);
-        if inserts {
-            let deadline = pick(&mut random.rng, &[None, None, None, Some(time), Some(u64::MAX)]);
-            let entry = Entry { name, value: random.bytes(), deadline, score: 0.0 };
-            assert_eq!(hash.insert(&entry.name, &entry.value, deadline), found.is_none());
-            model.remove(&entry.name);
-            model.insert(Kind::Hash, found.unwrap_or(model.entries.len()), entry);
-        } else if random.rng.random_ratio(1, 10) {
-            let is_expired = |entry: &mut Entry| entry.deadline.is_some_and(|at| at <= time);
-            assert_eq!(hash.remove_expired(time), model.entries.extract_if(.., is_expired).count());
-        } else {
-            assert_eq!(hash.remove(&name), model.remove(&name).is_some());
-        }
-    });
-}
-
-#[test]
-fn sets_match_the_model() {
-    run(Kind::Set, |random, collection, model, inserts| {
-        let (mut set, name) = (collection.set_mut(), random.bytes());
-        let found = model.rank(&name);
-        assert_eq!(set.view().contains(&name), found.is_some());
-        assert!(found.is_none_or(|rank| set.view().nth(rank) == name));
-        if inserts {
-            assert_eq!(set.insert(&name), found.is_none());
-            if found.is_none() {
-                model.insert(Kind::Set, model.entries.len(), Entry { name, ..Entry::default() });
-            }
-        } else {
-            assert_eq!(set.remove(&name), model.remove(&name).is_some());
-        }
-    });
-}
-
-#[test]
-fn sorted_sets_match_the_model() {
-    run(Kind::SortedSet, |random, collection, model, inserts| {
-        let (mut set, name) = (collection.sorted_set_mut(), random.bytes());
-        let (view, found) = (set.view(), model.rank(&name));
-        let scores = [pick(&mut random.rng, &SCORES), random.rng.random_range(-9.0..9.0)];
-        let (score, ranks) = (pick(&mut random.rng, &scores), random.ranks(view.len()));
-        assert_eq!(view.rank(&name), found);
-        assert_eq!(
-            view.score(&name).map(|score| bits((&name, score))),
-            found.map(|rank| bits(view.nth(rank)))
-        );
-        assert_eq!(
-            view.partition_point(|member, other| (other, member) < (score, &name)),
-            model.entries.partition_point(|other| (other.score, &other.name) < (score, &name))
-        );
-        let below = model.entries.partition_point(|other| other.score < score);
-        let up_to = model.entries.partition_point(|other| other.score <= score);
-        assert_eq!([false, true].map(|or_equal| view.count_below(score, or_equal)), [below, up_to]);
-        let expected = model.entries[ranks.clone()].iter().map(Entry::scored);
-        assert!(view.range(ranks.clone()).map(bits).eq(expected));
-        if inserts {
-            let former = model.remove(&name).map(|entry| entry.score.to_bits());
-            assert_eq!(set.insert(&name, score).map(f64::to_bits), former);
-            model.insert(Kind::SortedSet, 0, Entry { name, score, ..Entry::default() });
-        } else if random.rng.random() {
-            set.remove_range(ranks.clone());
-            model.entries.drain(ranks);
-        } else {
-            assert_eq!(set.remove(&name), model.remove(&name).is_some());
-        }
-    });
-}
-
-#[test]
-fn lists_match_the_model() {
-    run(Kind::List, |random, collection, model, inserts| {
-        let (mut list, len) = (collection.list_mut(), model.entries.len());
-        let (rank, ranks) = (random.rank(len), random.ranks(len));
-        let expected = model.entries[ranks.clone()].iter().map(|entry| &entry.name);
-        assert!(list.view().range(ranks.clone()).eq(expected));
-        assert!(model.entries.get(rank).is_none_or(|entry| entry.name == list.view().nth(rank)));
-        if inserts {
-            let name = random.bytes();
-            if rank < len && random.rng.random_ratio(1, 2) {
-                list.replace(rank, &name);
-                model.entries.remove(rank);
-            } else {
-                list.insert(rank, &name);
-            }
-            model.insert(Kind::List, rank, Entry { name, ..Entry::default() });
-        } else {
-            list.remove_range(ranks.clone());
-            model.entries.drain(ranks);
-        }
-    });
-}
-
-#[test]
 fn a_member_that_was_located_is_written_to_a_clone() {
     let mut rng = seeded(1);
     let [mut set, mut sorted] = [Kind::Set, Kind::SortedSet].map(Collection::new);
@@ -373,4 +272,122 @@ fn arguments_out_of_range_are_tolerated() {
     let mut collection = Collection::new(Kind::SortedSet);
     collection.sorted_set_mut().insert(b"x", f64::NAN);
     assert_eq!(collection.sorted_set_mut().view().score(b"x"), Some(0.0));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn hashes_match_the_model() {
+        run(Kind::Hash, |random, collection, model, inserts| {
+            let (mut hash, name) = (collection.hash_mut(), random.bytes());
+            let found = model.rank(&name);
+            assert_eq!(hash.view().get(&name), found.map(|rank| model.entries[rank].field()));
+            if let Some(rank) = found {
+                assert_eq!(hash.view().nth(rank), model.entries[rank].field());
+            }
+            let time = random.rng.random_range(0..50);
+            if inserts {
+                let deadline =
+                    pick(&mut random.rng, &[None, None, None, Some(time), Some(u64::MAX)]);
+                let entry = Entry { name, value: random.bytes(), deadline, score: 0.0 };
+                assert_eq!(hash.insert(&entry.name, &entry.value, deadline), found.is_none());
+                model.remove(&entry.name);
+                model.insert(Kind::Hash, found.unwrap_or(model.entries.len()), entry);
+            } else if random.rng.random_ratio(1, 10) {
+                let is_expired = |entry: &mut Entry| entry.deadline.is_some_and(|at| at <= time);
+                assert_eq!(
+                    hash.remove_expired(time),
+                    model.entries.extract_if(.., is_expired).count()
+                );
+            } else {
+                assert_eq!(hash.remove(&name), model.remove(&name).is_some());
+            }
+        });
+    }
+
+    #[test]
+    fn sets_match_the_model() {
+        run(Kind::Set, |random, collection, model, inserts| {
+            let (mut set, name) = (collection.set_mut(), random.bytes());
+            let found = model.rank(&name);
+            assert_eq!(set.view().contains(&name), found.is_some());
+            assert!(found.is_none_or(|rank| set.view().nth(rank) == name));
+            if inserts {
+                assert_eq!(set.insert(&name), found.is_none());
+                if found.is_none() {
+                    model.insert(
+                        Kind::Set,
+                        model.entries.len(),
+                        Entry { name, ..Entry::default() },
+                    );
+                }
+            } else {
+                assert_eq!(set.remove(&name), model.remove(&name).is_some());
+            }
+        });
+    }
+
+    #[test]
+    fn sorted_sets_match_the_model() {
+        run(Kind::SortedSet, |random, collection, model, inserts| {
+            let (mut set, name) = (collection.sorted_set_mut(), random.bytes());
+            let (view, found) = (set.view(), model.rank(&name));
+            let scores = [pick(&mut random.rng, &SCORES), random.rng.random_range(-9.0..9.0)];
+            let (score, ranks) = (pick(&mut random.rng, &scores), random.ranks(view.len()));
+            assert_eq!(view.rank(&name), found);
+            assert_eq!(
+                view.score(&name).map(|score| bits((&name, score))),
+                found.map(|rank| bits(view.nth(rank)))
+            );
+            assert_eq!(
+                view.partition_point(|member, other| (other, member) < (score, &name)),
+                model.entries.partition_point(|other| (other.score, &other.name) < (score, &name))
+            );
+            let below = model.entries.partition_point(|other| other.score < score);
+            let up_to = model.entries.partition_point(|other| other.score <= score);
+            assert_eq!(
+                [false, true].map(|or_equal| view.count_below(score, or_equal)),
+                [below, up_to]
+            );
+            let expected = model.entries[ranks.clone()].iter().map(Entry::scored);
+            assert!(view.range(ranks.clone()).map(bits).eq(expected));
+            if inserts {
+                let former = model.remove(&name).map(|entry| entry.score.to_bits());
+                assert_eq!(set.insert(&name, score).map(f64::to_bits), former);
+                model.insert(Kind::SortedSet, 0, Entry { name, score, ..Entry::default() });
+            } else if random.rng.random() {
+                set.remove_range(ranks.clone());
+                model.entries.drain(ranks);
+            } else {
+                assert_eq!(set.remove(&name), model.remove(&name).is_some());
+            }
+        });
+    }
+
+    #[test]
+    fn lists_match_the_model() {
+        run(Kind::List, |random, collection, model, inserts| {
+            let (mut list, len) = (collection.list_mut(), model.entries.len());
+            let (rank, ranks) = (random.rank(len), random.ranks(len));
+            let expected = model.entries[ranks.clone()].iter().map(|entry| &entry.name);
+            assert!(list.view().range(ranks.clone()).eq(expected));
+            assert!(
+                model.entries.get(rank).is_none_or(|entry| entry.name == list.view().nth(rank))
+            );
+            if inserts {
+                let name = random.bytes();
+                if rank < len && random.rng.random_ratio(1, 2) {
+                    list.replace(rank, &name);
+                    model.entries.remove(rank);
+                } else {
+                    list.insert(rank, &name);
+                }
+                model.insert(Kind::List, rank, Entry { name, ..Entry::default() });
+            } else {
+                list.remove_range(ranks.clone());
+                model.entries.drain(ranks);
+            }
+        });
+    }
 }

@@ -81,60 +81,6 @@ fn assert_holds(tree: &Tree, ids: &[usize]) {
 }
 
 #[test]
-fn random_writes_match_a_vector_and_leave_clones_unchanged() {
-    let mut rng = SmallRng::seed_from_u64(1);
-    let (mut tree, mut ids) = (Tree::default(), Vec::new());
-    let mut height_max = 0;
-    for round in 0..40 {
-        let (clone, cloned_ids) = (tree.clone(), ids.clone());
-        for _ in 0..2000 {
-            let rank = [0, ids.len(), rng.random_range(0..=ids.len())][rng.random_range(0..3)];
-            if rng.random_bool(if round < 20 { 0.85 } else { 0.2 }) {
-                let id = rng.random_range(0..1 << 30);
-                let record = record(id);
-                tree.insert(rank, &<[_; 2]>::from(record.split_at(record.len() / 3)));
-                ids.insert(rank, id);
-            } else {
-                let ranks = rank.saturating_sub(1)..rank + rng.random_range(0..3);
-                tree.remove(ranks.clone());
-                ids.drain(clamp(ranks, ids.len()));
-            }
-            assert_eq!(tree.get(rank).map(Vec::from), ids.get(rank).map(|&id| record(id)));
-        }
-        assert_holds(&tree, &ids);
-        assert_holds(&clone, &cloned_ids);
-        height_max = height_max.max(tree.height());
-    }
-    assert_eq!((height_max, tree.height() <= 1), (4, true));
-}
-
-#[test]
-fn removing_any_range_keeps_the_tree_balanced_and_copies_few_nodes() {
-    const LEN: usize = 12_000;
-    let mut rng = SmallRng::seed_from_u64(2);
-    let full = build(LEN);
-    let shared = full.nodes();
-    assert_eq!(full.height(), 4);
-    let Node::Inner(children) = &*full.root.as_ref().unwrap().node else { panic!() };
-    // Cuts close to the boundary of a tall subtree leave chains of only children.
-    let boundaries = [0, children[0].len, children[0].len + children[1].len, LEN];
-    for _ in 0..300 {
-        let mut cut = || {
-            let distance = 1 << rng.random_range(0..12);
-            let near = boundaries[rng.random_range(0..4)] + rng.random_range(0..2 * distance);
-            near.saturating_sub(distance).min(LEN)
-        };
-        let (a, b) = (cut(), cut());
-        let (start, end) = (a.min(b), a.max(b));
-        let mut tree = full.clone();
-        tree.remove(start..end);
-        tree.verify();
-        assert!(tree.range(0..LEN).eq(full.range(0..start).chain(full.range(end..LEN))));
-        assert!(tree.nodes().difference(&shared).count() <= 4 * full.height());
-    }
-}
-
-#[test]
 fn iterators_meet_in_the_middle() {
     let mut rng = SmallRng::seed_from_u64(3);
     let tree = build(500);
@@ -187,27 +133,6 @@ impl Key for Estimated<'_> {
 
     fn estimate(self, _: [u64; 2], _: usize) -> usize {
         self.1
-    }
-}
-
-#[test]
-fn search_breaks_ties_wherever_it_starts() {
-    let key = |id: u64| {
-        let padding = vec![0; if id.is_multiple_of(7) { 300 } else { 0 }];
-        [&(id / 1000).to_be_bytes()[..], &id.to_be_bytes(), &padding].concat()
-    };
-    let mut tree = Tree::default();
-    (0..10_000).for_each(|id| tree.insert(usize::MAX, &[&key(id)]));
-    for id in 0..10_000 {
-        for estimate in [0, 7, 31, 90, usize::MAX] {
-            let search = |key: &[u8]| {
-                let (cursor, record) = tree.find(Estimated(key, estimate));
-                (tree.rank(cursor), record)
-            };
-            let (rank, present) = (usize::try_from(id).unwrap(), key(id));
-            assert_eq!(search(&present), (rank, Some(&present[..])));
-            assert_eq!(search(&[&present[..], b"+"].concat()), (rank + 1, None));
-        }
     }
 }
 
@@ -266,4 +191,83 @@ fn garbage_is_freed_in_slices_and_spares_clones() {
     let mut garbage = Garbage::new([Tree::default(), tree]);
     assert!(!garbage.free(nodes + spilled - 1));
     assert!(garbage.free(1));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_writes_match_a_vector_and_leave_clones_unchanged() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let (mut tree, mut ids) = (Tree::default(), Vec::new());
+        let mut height_max = 0;
+        for round in 0..40 {
+            let (clone, cloned_ids) = (tree.clone(), ids.clone());
+            for _ in 0..2000 {
+                let rank = [0, ids.len(), rng.random_range(0..=ids.len())][rng.random_range(0..3)];
+                if rng.random_bool(if round < 20 { 0.85 } else { 0.2 }) {
+                    let id = rng.random_range(0..1 << 30);
+                    let record = record(id);
+                    tree.insert(rank, &<[_; 2]>::from(record.split_at(record.len() / 3)));
+                    ids.insert(rank, id);
+                } else {
+                    let ranks = rank.saturating_sub(1)..rank + rng.random_range(0..3);
+                    tree.remove(ranks.clone());
+                    ids.drain(clamp(ranks, ids.len()));
+                }
+                assert_eq!(tree.get(rank).map(Vec::from), ids.get(rank).map(|&id| record(id)));
+            }
+            assert_holds(&tree, &ids);
+            assert_holds(&clone, &cloned_ids);
+            height_max = height_max.max(tree.height());
+        }
+        assert_eq!((height_max, tree.height() <= 1), (4, true));
+    }
+
+    #[test]
+    fn removing_any_range_keeps_the_tree_balanced_and_copies_few_nodes() {
+        const LEN: usize = 12_000;
+        let mut rng = SmallRng::seed_from_u64(2);
+        let full = build(LEN);
+        let shared = full.nodes();
+        assert_eq!(full.height(), 4);
+        let Node::Inner(children) = &*full.root.as_ref().unwrap().node else { panic!() };
+        // Cuts close to the boundary of a tall subtree leave chains of only children.
+        let boundaries = [0, children[0].len, children[0].len + children[1].len, LEN];
+        for _ in 0..300 {
+            let mut cut = || {
+                let distance = 1 << rng.random_range(0..12);
+                let near = boundaries[rng.random_range(0..4)] + rng.random_range(0..2 * distance);
+                near.saturating_sub(distance).min(LEN)
+            };
+            let (a, b) = (cut(), cut());
+            let (start, end) = (a.min(b), a.max(b));
+            let mut tree = full.clone();
+            tree.remove(start..end);
+            tree.verify();
+            assert!(tree.range(0..LEN).eq(full.range(0..start).chain(full.range(end..LEN))));
+            assert!(tree.nodes().difference(&shared).count() <= 4 * full.height());
+        }
+    }
+
+    #[test]
+    fn search_breaks_ties_wherever_it_starts() {
+        let key = |id: u64| {
+            let padding = vec![0; if id.is_multiple_of(7) { 300 } else { 0 }];
+            [&(id / 1000).to_be_bytes()[..], &id.to_be_bytes(), &padding].concat()
+        };
+        let mut tree = Tree::default();
+        (0..10_000).for_each(|id| tree.insert(usize::MAX, &[&key(id)]));
+        for id in 0..10_000 {
+            for estimate in [0, 7, 31, 90, usize::MAX] {
+                let search = |key: &[u8]| {
+                    let (cursor, record) = tree.find(Estimated(key, estimate));
+                    (tree.rank(cursor), record)
+                };
+                let (rank, present) = (usize::try_from(id).unwrap(), key(id));
+                assert_eq!(search(&present), (rank, Some(&present[..])));
+                assert_eq!(search(&[&present[..], b"+"].concat()), (rank + 1, None));
+            }
+        }
+    }
 }

@@ -178,23 +178,6 @@ fn a_subscription_over_the_limit_is_refused_and_changes_nothing() {
     assert!(run(&mut session, &command[..7001]).unwrap().ends_with(b":7000\r\n"));
 }
 
-/// A row whose arity lets through fewer arguments than its function reads would end the process.
-#[test]
-fn no_command_fails_whatever_the_number_of_its_arguments() {
-    let words = KNOWN_WORDS.map(|word| word.as_bytes().to_vec());
-    for name in names() {
-        for count in 0..8 {
-            for first in 0..words.len() {
-                let rest = (0..count).map(|at| words[(first + 7 * at) % words.len()].clone());
-                let command: Vec<_> = name.iter().cloned().chain(rest).collect();
-                if let Some(reply) = run(&mut ConnectionState::default(), &command) {
-                    assert!(is_answered(&command, &reply), "{command:?}");
-                }
-            }
-        }
-    }
-}
-
 /// The reply to a command that is not for the store.
 fn run(session: &mut ConnectionState, command: &[Vec<u8>]) -> Option<Vec<u8>> {
     let input = array_of(command);
@@ -222,22 +205,6 @@ fn run(session: &mut ConnectionState, command: &[Vec<u8>]) -> Option<Vec<u8>> {
         }
     }
     Some(out)
-}
-
-#[test]
-fn the_largest_command_may_dribble_in_byte_by_byte() {
-    let command = vec![b"x".to_vec(); RESP_ARGS_MAX];
-    let bytes = array_of(&command);
-    let limits = Limits::default();
-    let (mut decoder, mut args) = (Decoder::default(), Args::new());
-    // Quadratic work would be 10^11 steps.
-    for end in 0..bytes.len() {
-        let decoded = decoder.decode(&bytes[..end], &limits, &mut args);
-        assert!(matches!(decoded, Ok(Decoded::NeedMore { .. })), "{end}: {decoded:?}");
-    }
-    let decoded = decoder.decode(&bytes, &limits, &mut args);
-    assert_eq!(decoded, Ok(Decoded::Command { consumed: bytes.len() }));
-    assert_eq!(args.of(&bytes).len(), RESP_ARGS_MAX);
 }
 
 #[test]
@@ -319,5 +286,43 @@ fn command_docs_are_maps_that_redis_cli_can_read() {
         let Value::Map(fields) = doc else { panic!("{name:?}") };
         let has = |field: &str| fields.iter().any(|(name, _)| *name == Value::Bulk(field.into()));
         assert!(["summary", "since", "group"].into_iter().all(has), "{name:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// A row whose arity lets through fewer arguments than its function reads would end the
+    /// process.
+    #[test]
+    fn no_command_fails_whatever_the_number_of_its_arguments() {
+        let words = KNOWN_WORDS.map(|word| word.as_bytes().to_vec());
+        for name in names() {
+            for count in 0..8 {
+                for first in 0..words.len() {
+                    let rest = (0..count).map(|at| words[(first + 7 * at) % words.len()].clone());
+                    let command: Vec<_> = name.iter().cloned().chain(rest).collect();
+                    if let Some(reply) = run(&mut ConnectionState::default(), &command) {
+                        assert!(is_answered(&command, &reply), "{command:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_largest_command_may_dribble_in_byte_by_byte() {
+        let command = vec![b"x".to_vec(); RESP_ARGS_MAX];
+        let bytes = array_of(&command);
+        let limits = Limits::default();
+        let (mut decoder, mut args) = (Decoder::default(), Args::new());
+        // Quadratic work would be 10^11 steps.
+        for end in 0..bytes.len() {
+            let decoded = decoder.decode(&bytes[..end], &limits, &mut args);
+            assert!(matches!(decoded, Ok(Decoded::NeedMore { .. })), "{end}: {decoded:?}");
+        }
+        let decoded = decoder.decode(&bytes, &limits, &mut args);
+        assert_eq!(decoded, Ok(Decoded::Command { consumed: bytes.len() }));
+        assert_eq!(args.of(&bytes).len(), RESP_ARGS_MAX);
     }
 }

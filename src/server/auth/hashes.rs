@@ -176,30 +176,37 @@ pub fn sha256(password: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_password_matches_each_of_its_hashes() {
-        let argon2 = hash(b"secret");
-        let sha256 = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
-        for hash in [&*argon2, sha256] {
-            assert!(is_hash_of(b"secret", hash) && !is_hash_of(b"Secret", hash), "{hash}");
-        }
-        assert_ne!(hash(b"secret"), argon2, "each hash has its own salt");
-        let slow = argon2.replace("t=2", "t=4000000000");
-        assert!(!is_hash_of(b"secret", &slow), "it would take a day");
-        assert!(!is_hash_of(b"secret", "$argon2id$") && !is_hash_of(b"", ""));
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn passwords_become_hashes_and_existing_hashes_are_kept() {
-        let known = hash(b"old");
-        let words = |words: &[&str]| words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        let prepared =
-            prepare(words(&["on", ">old", ">new", "<new", "<none", "~>x"]), vec![known.clone()]);
-        let prepared: Vec<_> =
-            prepared.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
-        assert_eq!((&*prepared[0], &prepared[1][1..]), ("on", &*known));
-        assert!(is_hash_of(b"new", &prepared[2][1..]));
-        assert_eq!(prepared[3], prepared[2].replace('#', "!"));
-        assert_eq!(prepared[4..], ["!", "~>x"]);
+        #[test]
+        fn a_password_matches_each_of_its_hashes() {
+            let argon2 = hash(b"secret");
+            let sha256 = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+            for hash in [&*argon2, sha256] {
+                assert!(is_hash_of(b"secret", hash) && !is_hash_of(b"Secret", hash), "{hash}");
+            }
+            assert_ne!(hash(b"secret"), argon2, "each hash has its own salt");
+            let slow = argon2.replace("t=2", "t=4000000000");
+            assert!(!is_hash_of(b"secret", &slow), "it would take a day");
+            assert!(!is_hash_of(b"secret", "$argon2id$") && !is_hash_of(b"", ""));
+        }
+
+        #[test]
+        fn passwords_become_hashes_and_existing_hashes_are_kept() {
+            let known = hash(b"old");
+            let words =
+                |words: &[&str]| words.iter().map(|word| word.as_bytes().to_vec()).collect();
+            let prepared = prepare(
+                words(&["on", ">old", ">new", "<new", "<none", "~>x"]),
+                vec![known.clone()],
+            );
+            let prepared: Vec<_> =
+                prepared.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
+            assert_eq!((&*prepared[0], &prepared[1][1..]), ("on", &*known));
+            assert!(is_hash_of(b"new", &prepared[2][1..]));
+            assert_eq!(prepared[3], prepared[2].replace('#', "!"));
+            assert_eq!(prepared[4..], ["!", "~>x"]);
+        }
     }
 }

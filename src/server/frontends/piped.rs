@@ -193,42 +193,46 @@ mod tests {
     }
 
     #[test]
-    fn only_lines_that_could_be_a_file_of_redis_commands_wait() {
-        let long_line = format!("SET a v EX 1\nSET b {}\n", "x".repeat(RESP_INLINE_BYTES_MAX));
-        let many_quotes = format!("SET a \"{}\"\n", "x".repeat(1 << 14)).repeat(1 << 10);
-        for (input, expected) in [
-            ("SET a 1\n", [Text; 3]),
-            ("SET greeting love you xx\r\n", [Text; 3]),
-            ("GET a\nGET b\n", [Text; 3]),
-            ("SET a v EX 100\nQUIT\n", [Text; 3]),
-            ("SET a 1\nSET b 2\nSTATUS\n", [Text; 3]),
-            ("SET a \"v\"\r\n", [Text; 3]),
-            ("GET / HTTP/1.1\r\n", [Text; 3]),
-            ("nonsense\n", [Text; 3]),
-            ("SET a 1\nSET b\n", [Open, Text, Text]),
-            ("SET a \"v\"\n", [Open, Text, Text]),
-            ("SET a", [Open, Text, Text]),
-            ("SET a 1\nHSET h f 1\n", [Open, Text, Text]),
-            ("SET a \"two words\" ex 100\n", [Open, Text, Refused]),
-            ("# comment\nSET a v NX\n", [Open, Text, Refused]),
-            (&long_line, [Open, Text, Refused]),
-            (&many_quotes, [Open, Text, Refused]),
-            ("AUTH secret\r\n", [Resp; 3]),
-            ("AUTH user secret\r\nSET a 1\r\nINFO\r\nQUIT\r\n", [Resp; 3]),
-            ("SET a two words\r\nEXISTS a\r\n", [Open, Text, Text]),
-            ("SET a 1\n\r\n*2\r\n$4\r\nECHO\r\n$20\r\n", [Resp; 3]),
-        ] {
-            assert_eq!(verdicts(input), expected, "{input:.40?}");
-        }
-    }
-
-    #[test]
     fn the_end_of_a_file_is_found_wherever_the_input_is_split() {
         let file = [b"SET a v EX 100\r\nHSET h f 1\n\r\n", TRAILER].concat();
         let (now, mut lines) = (Instant::default(), Lines::new(Instant::default()));
         for end in 1..=file.len() {
             let verdict = lines.judge(now, &file[..end], UNLIMITED, false, &Limits::default());
             assert_eq!(verdict, if end < file.len() { Open } else { Resp }, "{end}");
+        }
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn only_lines_that_could_be_a_file_of_redis_commands_wait() {
+            let long_line = format!("SET a v EX 1\nSET b {}\n", "x".repeat(RESP_INLINE_BYTES_MAX));
+            let many_quotes = format!("SET a \"{}\"\n", "x".repeat(1 << 14)).repeat(1 << 10);
+            for (input, expected) in [
+                ("SET a 1\n", [Text; 3]),
+                ("SET greeting love you xx\r\n", [Text; 3]),
+                ("GET a\nGET b\n", [Text; 3]),
+                ("SET a v EX 100\nQUIT\n", [Text; 3]),
+                ("SET a 1\nSET b 2\nSTATUS\n", [Text; 3]),
+                ("SET a \"v\"\r\n", [Text; 3]),
+                ("GET / HTTP/1.1\r\n", [Text; 3]),
+                ("nonsense\n", [Text; 3]),
+                ("SET a 1\nSET b\n", [Open, Text, Text]),
+                ("SET a \"v\"\n", [Open, Text, Text]),
+                ("SET a", [Open, Text, Text]),
+                ("SET a 1\nHSET h f 1\n", [Open, Text, Text]),
+                ("SET a \"two words\" ex 100\n", [Open, Text, Refused]),
+                ("# comment\nSET a v NX\n", [Open, Text, Refused]),
+                (&long_line, [Open, Text, Refused]),
+                (&many_quotes, [Open, Text, Refused]),
+                ("AUTH secret\r\n", [Resp; 3]),
+                ("AUTH user secret\r\nSET a 1\r\nINFO\r\nQUIT\r\n", [Resp; 3]),
+                ("SET a two words\r\nEXISTS a\r\n", [Open, Text, Text]),
+                ("SET a 1\n\r\n*2\r\n$4\r\nECHO\r\n$20\r\n", [Resp; 3]),
+            ] {
+                assert_eq!(verdicts(input), expected, "{input:.40?}");
+            }
         }
     }
 }

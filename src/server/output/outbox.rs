@@ -439,43 +439,6 @@ mod tests {
     }
 
     #[test]
-    fn a_large_backlog_keeps_its_order_and_is_cut_after_a_whole_reply() {
-        let mut pool = OutboxPool::default();
-        let mut outbox = Outbox::default();
-        let mut expected = Vec::new();
-        for reply in 0..80_u8 {
-            let end = outbox.end(1 << 30);
-            let buffer = outbox.buffer(&mut pool);
-            buffer.extend_from_slice(&[reply; 100_000]);
-            expected.extend_from_slice(&[reply; 100_000]);
-            assert!(buffer.len() < 2 * FULL_BYTES && end > 1 << 29);
-        }
-        assert_eq!((outbox.len(), outbox.end(0)), (8_000_000, outbox.bytes.len()));
-        assert!(outbox.capacity() < 8_000_000 + 2 * FULL_BYTES);
-        let mut socket = LimitedSocket { capacity: 7_450_000, taken: Vec::new() };
-        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
-        assert_eq!(outbox.len(), 550_000);
-        // Send into the last buffer, whose sent part is discarded.
-        socket.capacity = 500_000;
-        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
-        assert_eq!((outbox.len(), outbox.sent), (50_000, 0));
-        for _ in 0..30 {
-            outbox.buffer(&mut pool).extend_from_slice(&[80; 100_000]);
-            expected.extend_from_slice(&[80; 100_000]);
-        }
-        outbox.abandon();
-        assert!(outbox.len() < 2 * FULL_BYTES);
-        outbox.buffer(&mut pool).push(b'.');
-        socket.capacity = usize::MAX;
-        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
-        outbox.recycle(&mut pool);
-        assert_eq!((outbox.len(), outbox.capacity()), (0, 0));
-        assert_eq!(socket.taken.pop(), Some(b'.'));
-        assert_eq!(socket.taken.len() % 100_000, 0);
-        assert!(expected.starts_with(&socket.taken));
-    }
-
-    #[test]
     fn shared_messages_and_replies_are_sent_in_order() {
         use kvorum_protocol::resp::Version;
 
@@ -534,5 +497,46 @@ mod tests {
         assert_eq!(socket.taken, b"0123456789ab");
         outbox.recycle(&mut pool);
         assert_eq!((outbox.capacity(), pool.spare.len()), (0, 1));
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn a_large_backlog_keeps_its_order_and_is_cut_after_a_whole_reply() {
+            let mut pool = OutboxPool::default();
+            let mut outbox = Outbox::default();
+            let mut expected = Vec::new();
+            for reply in 0..80_u8 {
+                let end = outbox.end(1 << 30);
+                let buffer = outbox.buffer(&mut pool);
+                buffer.extend_from_slice(&[reply; 100_000]);
+                expected.extend_from_slice(&[reply; 100_000]);
+                assert!(buffer.len() < 2 * FULL_BYTES && end > 1 << 29);
+            }
+            assert_eq!((outbox.len(), outbox.end(0)), (8_000_000, outbox.bytes.len()));
+            assert!(outbox.capacity() < 8_000_000 + 2 * FULL_BYTES);
+            let mut socket = LimitedSocket { capacity: 7_450_000, taken: Vec::new() };
+            assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
+            assert_eq!(outbox.len(), 550_000);
+            // Send into the last buffer, whose sent part is discarded.
+            socket.capacity = 500_000;
+            assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
+            assert_eq!((outbox.len(), outbox.sent), (50_000, 0));
+            for _ in 0..30 {
+                outbox.buffer(&mut pool).extend_from_slice(&[80; 100_000]);
+                expected.extend_from_slice(&[80; 100_000]);
+            }
+            outbox.abandon();
+            assert!(outbox.len() < 2 * FULL_BYTES);
+            outbox.buffer(&mut pool).push(b'.');
+            socket.capacity = usize::MAX;
+            assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
+            outbox.recycle(&mut pool);
+            assert_eq!((outbox.len(), outbox.capacity()), (0, 0));
+            assert_eq!(socket.taken.pop(), Some(b'.'));
+            assert_eq!(socket.taken.len() % 100_000, 0);
+            assert!(expected.starts_with(&socket.taken));
+        }
     }
 }

@@ -323,17 +323,6 @@ mod tests {
     }
 
     #[test]
-    fn a_large_table_is_sent_in_parts_and_again_on_a_new_connection() {
-        let mut pair = Pair::default();
-        (0..50_000_u32).for_each(|number| pair.set(&number.to_le_bytes(), 1));
-        for link in [1, 2] {
-            pair.connect(link);
-            assert!(pair.exchange() > 2 && pair.is_copied());
-            pair.set(&7_u32.to_le_bytes(), 0);
-        }
-    }
-
-    #[test]
     fn the_changes_for_a_stalled_member_are_bounded() {
         let mut pair = Pair::default();
         pair.connect(1);
@@ -370,5 +359,20 @@ mod tests {
         pair.receiver.check_silence(pair.now, 2 * SECOND, &mut changed);
         assert!(!pair.is_copied() && changed == [Arc::from(&b"jobs"[..])]);
         assert!(pair.exchange() == 1 && pair.is_copied());
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn a_large_table_is_sent_in_parts_and_again_on_a_new_connection() {
+            let mut pair = Pair::default();
+            (0..50_000_u32).for_each(|number| pair.set(&number.to_le_bytes(), 1));
+            for link in [1, 2] {
+                pair.connect(link);
+                assert!(pair.exchange() > 2 && pair.is_copied());
+                pair.set(&7_u32.to_le_bytes(), 0);
+            }
+        }
     }
 }

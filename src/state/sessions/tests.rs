@@ -123,38 +123,6 @@ fn check_sums(sessions: &Sessions) {
     assert_eq!(sessions.digest(), sessions.digest_from_scratch());
 }
 
-proptest! {
-    #[test]
-    fn the_table_matches_the_model(steps in prop::collection::vec(step(), 1..200)) {
-        let (mut sessions, mut model) = (Sessions::new(BOUNDS), Model::default());
-        let (mut opened, mut time) = (vec![LogIndex(u64::MAX)], 0);
-        for (index, (step, later)) in (1..).map(LogIndex).zip(steps) {
-            time += later;
-            match step {
-                Step::Open { window } => {
-                    sessions.open(index, LogTimeMs(time), window);
-                    model.open(index, LogTimeMs(time), window);
-                    opened.push(index);
-                }
-                Step::Write { session, sequence } => {
-                    // The latest ones: the others are over.
-                    let session = opened[opened.len() - 1 - session.min(opened.len() - 1)].0;
-                    let name = SessionSequence { session, sequence };
-                    let outcome = write(&mut sessions, name, index, time);
-                    prop_assert_eq!(outcome, model.write(name, index, LogTimeMs(time)));
-                }
-                Step::Reload => sessions = reload(&sessions),
-            }
-            check_sums(&sessions);
-            let all = sessions.in_order();
-            prop_assert!(all.iter().map(|(id, _)| id).eq(model.sessions.keys()));
-            for (id, session) in all {
-                prop_assert_eq!(session.last_used, model.sessions[&id].last_used);
-            }
-        }
-    }
-}
-
 fn name(session: u64, sequence: u64) -> SessionSequence {
     SessionSequence { session, sequence }
 }
@@ -203,5 +171,41 @@ fn expired_sessions_are_dropped() {
         assert_eq!(used.applied, Applied::Written);
         assert_eq!((sessions.len(), sessions.by_use.len()), (1, 1));
         check_sums(&sessions);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_table_matches_the_model(steps in prop::collection::vec(step(), 1..200)) {
+            let (mut sessions, mut model) = (Sessions::new(BOUNDS), Model::default());
+            let (mut opened, mut time) = (vec![LogIndex(u64::MAX)], 0);
+            for (index, (step, later)) in (1..).map(LogIndex).zip(steps) {
+                time += later;
+                match step {
+                    Step::Open { window } => {
+                        sessions.open(index, LogTimeMs(time), window);
+                        model.open(index, LogTimeMs(time), window);
+                        opened.push(index);
+                    }
+                    Step::Write { session, sequence } => {
+                        // The latest ones: the others are over.
+                        let session = opened[opened.len() - 1 - session.min(opened.len() - 1)].0;
+                        let name = SessionSequence { session, sequence };
+                        let outcome = write(&mut sessions, name, index, time);
+                        prop_assert_eq!(outcome, model.write(name, index, LogTimeMs(time)));
+                    }
+                    Step::Reload => sessions = reload(&sessions),
+                }
+                check_sums(&sessions);
+                let all = sessions.in_order();
+                prop_assert!(all.iter().map(|(id, _)| id).eq(model.sessions.keys()));
+                for (id, session) in all {
+                    prop_assert_eq!(session.last_used, model.sessions[&id].last_used);
+                }
+            }
+        }
     }
 }

@@ -217,32 +217,36 @@ mod tests {
         assert_eq!((listed(&store), store.needs_maintenance()), (2, false));
     }
 
-    #[test]
-    fn an_index_is_built_and_freed_in_slices() {
-        let mut store = Store::new(7);
-        for number in 0..KEYS {
-            store.set(LogIndex(1), &number.to_be_bytes(), b"v");
-        }
-        let (bytes, mut slices) = (store.bytes(), 0);
-        while !store.order(0) {
-            store.do_maintenance();
-            slices += 1;
-        }
-        assert!(slices > KEYS / 4096, "{slices}");
-        assert_eq!(listed(&store), KEYS as usize);
-        assert_eq!(store.bytes(), bytes + store.orders.bytes());
+    mod slow {
+        use super::*;
 
-        store.flush(LogIndex(2), 0, false);
-        store.set(LogIndex(2), b"new", b"v");
-        assert!(store.order(0), "there is nothing to put in order");
-        assert_eq!(listed(&store), 1);
-        slices = 0;
-        while store.needs_maintenance() {
-            store.do_maintenance();
-            slices += 1;
+        #[test]
+        fn an_index_is_built_and_freed_in_slices() {
+            let mut store = Store::new(7);
+            for number in 0..KEYS {
+                store.set(LogIndex(1), &number.to_be_bytes(), b"v");
+            }
+            let (bytes, mut slices) = (store.bytes(), 0);
+            while !store.order(0) {
+                store.do_maintenance();
+                slices += 1;
+            }
+            assert!(slices > KEYS / 4096, "{slices}");
+            assert_eq!(listed(&store), KEYS as usize);
+            assert_eq!(store.bytes(), bytes + store.orders.bytes());
+
+            store.flush(LogIndex(2), 0, false);
+            store.set(LogIndex(2), b"new", b"v");
+            assert!(store.order(0), "there is nothing to put in order");
+            assert_eq!(listed(&store), 1);
+            slices = 0;
+            while store.needs_maintenance() {
+                store.do_maintenance();
+                slices += 1;
+            }
+            assert!(slices > KEYS / 4096, "{slices}");
+            assert_eq!((store.order(0), listed(&store)), (true, 1));
+            assert!(store.orders.bytes() < 1000);
         }
-        assert!(slices > KEYS / 4096, "{slices}");
-        assert_eq!((store.order(0), listed(&store)), (true, 1));
-        assert!(store.orders.bytes() < 1000);
     }
 }

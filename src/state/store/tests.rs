@@ -6,59 +6,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-proptest! {
-    #[test]
-    fn behaves_as_a_map(
-        ops in proptest::collection::vec((0u8..40, 0usize..40, any::<bool>()), 0..400),
-    ) {
-        let mut store = Store::new(7);
-        let mut model: BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)> = BTreeMap::new();
-        for (step, (key, value_len, delete)) in ops.into_iter().enumerate() {
-            let key = format!("key{key}").into_bytes();
-            let version = LogIndex(step as u64 + 1);
-            if delete {
-                prop_assert_eq!(store.delete(&key), model.remove(&key).is_some());
-            } else {
-                let value = vec![key[3]; value_len];
-                store.set(version, &key, &value);
-                model.insert(key, (version, value));
-            }
-            prop_assert_eq!(store.len(), model.len());
-            let sizes = || model.iter().map(|(k, (_, v))| 12 + k.len() + v.len());
-            let rounded: usize = sizes().map(size_class::size_class).sum();
-            prop_assert_eq!(store.item_bytes, rounded);
-            let bytes: usize = sizes().sum();
-            prop_assert_eq!(store.databases.data_bytes(), (bytes + 20 * model.len()) as u64);
-            prop_assert_eq!(store.databases.digest(), store.digest_from_scratch());
-        }
-        for (key, (version, value)) in &model {
-            prop_assert_eq!(store.get(key), Some((*version, value.as_slice())));
-        }
-        // Another table, filled in another order, has the same digest.
-        let mut other = Store::new(8);
-        model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
-        prop_assert_eq!(store.databases.digest(), other.databases.digest());
-        let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
-        prop_assert_eq!(store.table.bytes, tables);
-    }
-}
-
-#[test]
-fn growth_keeps_every_key() {
-    let mut store = Store::new(1);
-    for n in 0..200_000u64 {
-        store.set(LogIndex(n + 1), &n.to_le_bytes(), b"v");
-    }
-    assert_eq!(store.len(), 200_000);
-    for n in 0..200_000u64 {
-        let hash = store.table.hash(&n.to_le_bytes());
-        store.table.prefetch([hash]);
-        assert_eq!(store.get(&n.to_le_bytes()), Some((LogIndex(n + 1), &b"v"[..])));
-    }
-    let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
-    assert_eq!(store.table.bytes, tables);
-}
-
 #[test]
 fn a_key_with_the_same_tag_does_not_hide_a_collection_from_the_prefetch() {
     let mut store = Store::new(1);
@@ -111,4 +58,61 @@ fn a_draft_leaves_a_pending_reply_and_the_counters_intact() {
     assert_eq!(store.bytes(), store.bytes_from_scratch());
     // The bytes of a reverted draft do not reappear.
     assert_eq!(store.draft(hash, 0, b"k", 5001).unwrap()[5000], 0);
+}
+
+mod slow {
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn behaves_as_a_map(
+            ops in proptest::collection::vec((0u8..40, 0usize..40, any::<bool>()), 0..400),
+        ) {
+            let mut store = Store::new(7);
+            let mut model: BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)> = BTreeMap::new();
+            for (step, (key, value_len, delete)) in ops.into_iter().enumerate() {
+                let key = format!("key{key}").into_bytes();
+                let version = LogIndex(step as u64 + 1);
+                if delete {
+                    prop_assert_eq!(store.delete(&key), model.remove(&key).is_some());
+                } else {
+                    let value = vec![key[3]; value_len];
+                    store.set(version, &key, &value);
+                    model.insert(key, (version, value));
+                }
+                prop_assert_eq!(store.len(), model.len());
+                let sizes = || model.iter().map(|(k, (_, v))| 12 + k.len() + v.len());
+                let rounded: usize = sizes().map(size_class::size_class).sum();
+                prop_assert_eq!(store.item_bytes, rounded);
+                let bytes: usize = sizes().sum();
+                prop_assert_eq!(store.databases.data_bytes(), (bytes + 20 * model.len()) as u64);
+                prop_assert_eq!(store.databases.digest(), store.digest_from_scratch());
+            }
+            for (key, (version, value)) in &model {
+                prop_assert_eq!(store.get(key), Some((*version, value.as_slice())));
+            }
+            // Another table, filled in another order, has the same digest.
+            let mut other = Store::new(8);
+            model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
+            prop_assert_eq!(store.databases.digest(), other.databases.digest());
+            let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
+            prop_assert_eq!(store.table.bytes, tables);
+        }
+    }
+
+    #[test]
+    fn growth_keeps_every_key() {
+        let mut store = Store::new(1);
+        for n in 0..200_000u64 {
+            store.set(LogIndex(n + 1), &n.to_le_bytes(), b"v");
+        }
+        assert_eq!(store.len(), 200_000);
+        for n in 0..200_000u64 {
+            let hash = store.table.hash(&n.to_le_bytes());
+            store.table.prefetch([hash]);
+            assert_eq!(store.get(&n.to_le_bytes()), Some((LogIndex(n + 1), &b"v"[..])));
+        }
+        let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
+        assert_eq!(store.table.bytes, tables);
+    }
 }

@@ -127,32 +127,6 @@ fn all_keys_with_a_prefix_are_found() {
     assert_eq!(client.scan("").filter(Result::is_ok).count(), 5003);
 }
 
-/// Each sum is returned once, so no retry has incremented twice.
-#[test]
-fn increments_apply_exactly_once_across_failovers() {
-    let mut cluster = Cluster::start(3);
-    let client = connect(&cluster);
-    let mut sum = 0;
-    for _ in 0..3 {
-        let leader = cluster.leader();
-        std::thread::scope(|scope| {
-            let adds = scope.spawn(|| {
-                (1..=300).for_each(|n| assert_eq!(client.incr("n", 1).unwrap(), sum + n));
-            });
-            let half = sum + 100;
-            let reads = connect(&cluster);
-            until("some are added", || {
-                (reads.incr("n", 0).unwrap_or_default() >= half).then_some(())
-            });
-            cluster.kill(leader);
-            adds.join().unwrap();
-        });
-        sum += 300;
-        cluster.start_node(leader);
-    }
-    assert_eq!(client.get("n").unwrap().unwrap().value, sum.to_string().as_bytes());
-}
-
 #[test]
 fn any_member_serves_read_only_commands() {
     let cluster = Cluster::start(3);
@@ -204,5 +178,35 @@ fn a_loaded_script_survives_a_failover() {
             cluster.kill(cluster.leader());
         }
         assert_eq!(count.run::<_, &str>(&["n"], &[]).unwrap(), Value::Integer(number));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// Each sum is returned once, so no retry has incremented twice.
+    #[test]
+    fn increments_apply_exactly_once_across_failovers() {
+        let mut cluster = Cluster::start(3);
+        let client = connect(&cluster);
+        let mut sum = 0;
+        for _ in 0..3 {
+            let leader = cluster.leader();
+            std::thread::scope(|scope| {
+                let adds = scope.spawn(|| {
+                    (1..=300).for_each(|n| assert_eq!(client.incr("n", 1).unwrap(), sum + n));
+                });
+                let half = sum + 100;
+                let reads = connect(&cluster);
+                until("some are added", || {
+                    (reads.incr("n", 0).unwrap_or_default() >= half).then_some(())
+                });
+                cluster.kill(leader);
+                adds.join().unwrap();
+            });
+            sum += 300;
+            cluster.start_node(leader);
+        }
+        assert_eq!(client.get("n").unwrap().unwrap().value, sum.to_string().as_bytes());
     }
 }

@@ -63,48 +63,54 @@ impl Counters {
     }
 }
 
-#[test]
-fn counters_lose_nothing_and_count_nothing_twice() {
-    let seed = u64::from(std::process::id());
-    println!("seed {seed}");
-    let mut chance = SmallRng::seed_from_u64(seed);
-    let mut cluster = Cluster::start(3);
-    let counters =
-        Counters { added: [const { AtomicU64::new(0) }; WRITERS], is_over: AtomicBool::new(false) };
-    // Some threads share a client, and with it a session and its connections.
-    let few = Options { connections_max: 1, ..options() };
-    let clients = [connect(&cluster), connect_with(&cluster, few)];
-    let end = Instant::now() + duration();
-    let mut kills = 0;
-    std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
-            let (counters, client) = (&counters, &clients[writer % clients.len()]);
-            scope.spawn(move || counters.add(writer, client));
-        }
-        let _over = SetOnDrop(&counters.is_over);
-        counters.wait_for_progress();
-        while Instant::now() < end {
-            let first = chance.random_range(1..=3);
-            cluster.kill(first);
-            // Sometimes the majority fails, and the writers wait for it.
-            let second = chance.random_range(1..=3);
-            let has_second = second != first && chance.random_ratio(1, 2);
-            if has_second {
-                cluster.kill(second);
-                cluster.start_node(second);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn counters_lose_nothing_and_count_nothing_twice() {
+        let seed = u64::from(std::process::id());
+        println!("seed {seed}");
+        let mut chance = SmallRng::seed_from_u64(seed);
+        let mut cluster = Cluster::start(3);
+        let counters = Counters {
+            added: [const { AtomicU64::new(0) }; WRITERS],
+            is_over: AtomicBool::new(false),
+        };
+        // Some threads share a client, and with it a session and its connections.
+        let few = Options { connections_max: 1, ..options() };
+        let clients = [connect(&cluster), connect_with(&cluster, few)];
+        let end = Instant::now() + duration();
+        let mut kills = 0;
+        std::thread::scope(|scope| {
+            for writer in 0..WRITERS {
+                let (counters, client) = (&counters, &clients[writer % clients.len()]);
+                scope.spawn(move || counters.add(writer, client));
             }
+            let _over = SetOnDrop(&counters.is_over);
             counters.wait_for_progress();
-            cluster.start_node(first);
-            kills += 1 + u32::from(has_second);
-            if chance.random_ratio(1, 2) {
+            while Instant::now() < end {
+                let first = chance.random_range(1..=3);
+                cluster.kill(first);
+                // Sometimes the majority fails, and the writers wait for it.
+                let second = chance.random_range(1..=3);
+                let has_second = second != first && chance.random_ratio(1, 2);
+                if has_second {
+                    cluster.kill(second);
+                    cluster.start_node(second);
+                }
                 counters.wait_for_progress();
+                cluster.start_node(first);
+                kills += 1 + u32::from(has_second);
+                if chance.random_ratio(1, 2) {
+                    counters.wait_for_progress();
+                }
             }
+        });
+        let client = connect(&cluster);
+        for (writer, added) in counters.added.iter().enumerate() {
+            let added = added.load(Ordering::Relaxed);
+            assert_eq!(number(&client, &format!("counter{writer}")), added, "writer {writer}");
         }
-    });
-    let client = connect(&cluster);
-    for (writer, added) in counters.added.iter().enumerate() {
-        let added = added.load(Ordering::Relaxed);
-        assert_eq!(number(&client, &format!("counter{writer}")), added, "writer {writer}");
+        println!("{} additions, {kills} kills", counters.total());
     }
-    println!("{} additions, {kills} kills", counters.total());
 }

@@ -81,85 +81,6 @@ impl Load {
     }
 }
 
-#[test]
-fn the_leader_is_killed_under_load_and_no_call_fails() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::new(connect(&cluster));
-    load.during("kill -9 of the leader", |load| {
-        let leader = cluster.leader();
-        cluster.kill(leader);
-        load.wait_for_progress();
-        cluster.start_node(leader);
-    });
-}
-
-#[test]
-fn the_leader_hangs_under_load_and_no_call_fails() {
-    let cluster = Cluster::start(3);
-    let load = Load::new(connect(&cluster));
-    load.during("a leader that hangs", |load| {
-        let leader = cluster.leader();
-        cluster.pause(leader);
-        load.wait_for_progress();
-        cluster.resume(leader);
-    });
-}
-
-#[test]
-fn the_leader_is_asked_to_stop_under_load_and_no_call_fails() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::new(connect(&cluster));
-    load.during("a leader that is stopped", |_| {
-        let leader = cluster.leader();
-        cluster.terminate(leader);
-    });
-}
-
-#[test]
-fn leadership_moves_under_load_and_no_call_fails() {
-    let cluster = Cluster::start(3);
-    let client = connect(&cluster);
-    let load = Load::new(client.clone());
-    load.during("a transfer", |_| {
-        let to = cluster.followers()[0];
-        let id = kvorum::client::NodeId(u16::try_from(to).unwrap());
-        client.transfer(Some(id)).unwrap();
-        until("it has moved", || (cluster.leader() == to).then_some(()));
-    });
-}
-
-#[test]
-fn all_nodes_are_restarted_in_turn_and_no_call_fails() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::new(connect(&cluster));
-    load.during("three restarts", |load| {
-        for id in 1..=3 {
-            cluster.kill(id);
-            cluster.start_node(id);
-            cluster.wait_until_applied(&[1, 2, 3]);
-            load.wait_for_progress();
-        }
-    });
-}
-
-#[test]
-fn dead_and_hanging_seed_servers_are_skipped() {
-    let cluster = Cluster::start(3);
-    let (leader, hanging) = (cluster.leader(), cluster.followers()[0]);
-    cluster.pause(hanging);
-    let given = [&Place::free().client, cluster.address(hanging), cluster.address(leader)];
-    let client = Client::connect(given, options()).unwrap();
-    client.set("n", "7").unwrap();
-    for read_from in [ReadFrom::Leader, ReadFrom::Random, ReadFrom::RoundRobin] {
-        for _ in 0..10 {
-            let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
-            assert!(client.with(call).get("n").unwrap().is_some());
-        }
-    }
-    assert_eq!(number(&client, "n"), 7);
-    cluster.resume(hanging);
-}
-
 /// Reads with R = 1 need no leader.
 #[test]
 fn local_reads_survive_the_loss_of_the_majority() {
@@ -177,5 +98,88 @@ fn local_reads_survive_the_loss_of_the_majority() {
     };
     for _ in 0..50 {
         assert_eq!(client.with(call).get("n").unwrap().unwrap().version, version);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_leader_is_killed_under_load_and_no_call_fails() {
+        let mut cluster = Cluster::start(3);
+        let load = Load::new(connect(&cluster));
+        load.during("kill -9 of the leader", |load| {
+            let leader = cluster.leader();
+            cluster.kill(leader);
+            load.wait_for_progress();
+            cluster.start_node(leader);
+        });
+    }
+
+    #[test]
+    fn the_leader_hangs_under_load_and_no_call_fails() {
+        let cluster = Cluster::start(3);
+        let load = Load::new(connect(&cluster));
+        load.during("a leader that hangs", |load| {
+            let leader = cluster.leader();
+            cluster.pause(leader);
+            load.wait_for_progress();
+            cluster.resume(leader);
+        });
+    }
+
+    #[test]
+    fn the_leader_is_asked_to_stop_under_load_and_no_call_fails() {
+        let mut cluster = Cluster::start(3);
+        let load = Load::new(connect(&cluster));
+        load.during("a leader that is stopped", |_| {
+            let leader = cluster.leader();
+            cluster.terminate(leader);
+        });
+    }
+
+    #[test]
+    fn leadership_moves_under_load_and_no_call_fails() {
+        let cluster = Cluster::start(3);
+        let client = connect(&cluster);
+        let load = Load::new(client.clone());
+        load.during("a transfer", |_| {
+            let to = cluster.followers()[0];
+            let id = kvorum::client::NodeId(u16::try_from(to).unwrap());
+            client.transfer(Some(id)).unwrap();
+            until("it has moved", || (cluster.leader() == to).then_some(()));
+        });
+    }
+
+    #[test]
+    fn all_nodes_are_restarted_in_turn_and_no_call_fails() {
+        let mut cluster = Cluster::start(3);
+        let load = Load::new(connect(&cluster));
+        load.during("three restarts", |load| {
+            for id in 1..=3 {
+                cluster.kill(id);
+                cluster.start_node(id);
+                cluster.wait_until_applied(&[1, 2, 3]);
+                load.wait_for_progress();
+            }
+        });
+    }
+
+    #[test]
+    fn dead_and_hanging_seed_servers_are_skipped() {
+        let cluster = Cluster::start(3);
+        let (leader, hanging) = (cluster.leader(), cluster.followers()[0]);
+        cluster.pause(hanging);
+        let given = [&Place::free().client, cluster.address(hanging), cluster.address(leader)];
+        let client = Client::connect(given, options()).unwrap();
+        client.set("n", "7").unwrap();
+        for read_from in [ReadFrom::Leader, ReadFrom::Random, ReadFrom::RoundRobin] {
+            for _ in 0..10 {
+                let call = CallOptions { read_from: Some(read_from), ..CallOptions::default() };
+                assert!(client.with(call).get("n").unwrap().is_some());
+            }
+        }
+        assert_eq!(number(&client, "n"), 7);
+        cluster.resume(hanging);
     }
 }

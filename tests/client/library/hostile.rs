@@ -101,57 +101,6 @@ fn useless(what: &str, good: &Server, server: &str) {
     }
 }
 
-#[test]
-fn broken_servers_are_skipped() {
-    let good = &Server::start(&[]);
-    let mark = &mark_of(good);
-    useless("it closes at once", good, &serving(drop));
-    useless(
-        "it says nothing",
-        good,
-        &serving(|mut stream| drop(stream.read_to_end(&mut Vec::new()))),
-    );
-    useless("it does not answer", good, &speaking(mark, |_, _, _| true));
-    useless("it closes at a request", good, &speaking(mark, |_, _, _| false));
-    useless(
-        "it speaks of the web",
-        good,
-        &serving(|mut stream| {
-            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
-        }),
-    );
-    useless(
-        "it answers others",
-        good,
-        &speaking(mark, |stream, id, _| respond(stream, id.wrapping_add(77), &Response::NotFound)),
-    );
-    useless(
-        "it says half of it",
-        good,
-        &speaking(mark, |stream, id, _| {
-            let mut bytes = Vec::new();
-            encode_response(&mut bytes, id, &Response::NotFound);
-            let _ = stream.write_all(&bytes[..bytes.len() / 2]);
-            false
-        }),
-    );
-    useless(
-        "it takes its leave",
-        good,
-        &speaking(mark, |stream, _, _| refuse(stream, CONNECTION_ID, ErrorCode::BadRequest)),
-    );
-    useless(
-        "it knows no leader",
-        good,
-        &speaking(mark, |stream, id, _| refuse(stream, id, ErrorCode::NoLeader)),
-    );
-    useless(
-        "it is busy",
-        good,
-        &speaking(mark, |stream, id, _| refuse(stream, id, ErrorCode::Busy)),
-    );
-}
-
 /// The servers redirect to a node that is not the leader.
 #[test]
 fn false_redirects_are_not_followed_forever() {
@@ -213,29 +162,86 @@ fn a_mismatched_reply_is_an_error_with_an_unknown_outcome() {
     assert!(client.status(&server).is_err() && client.members().is_err());
 }
 
-/// Random bytes, with or without a valid preface, mixed with complete replies.
-#[test]
-fn random_bytes_fail_within_the_timeout() {
-    for seed in 0..30 {
-        let mut chance = SmallRng::seed_from_u64(seed);
-        let has_preface = chance.random_ratio(3, 4);
-        let noise: Vec<u8> = (0..chance.random_range(1..4096))
-            .map(|at| {
-                // Short lengths now and then, so that some of it looks like frames.
-                if at % 4 != 0 && chance.random_ratio(1, 3) { 0 } else { chance.random() }
-            })
-            .collect();
-        let server = serving(move |mut stream| {
-            let mut preface = [0; PREFACE.len()];
-            let _ = stream.read_exact(&mut preface);
-            if has_preface {
-                let _ = stream.write_all(&PREFACE);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn broken_servers_are_skipped() {
+        let good = &Server::start(&[]);
+        let mark = &mark_of(good);
+        useless("it closes at once", good, &serving(drop));
+        useless(
+            "it says nothing",
+            good,
+            &serving(|mut stream| drop(stream.read_to_end(&mut Vec::new()))),
+        );
+        useless("it does not answer", good, &speaking(mark, |_, _, _| true));
+        useless("it closes at a request", good, &speaking(mark, |_, _, _| false));
+        useless(
+            "it speaks of the web",
+            good,
+            &serving(|mut stream| {
+                let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            }),
+        );
+        useless(
+            "it answers others",
+            good,
+            &speaking(mark, |stream, id, _| {
+                respond(stream, id.wrapping_add(77), &Response::NotFound)
+            }),
+        );
+        useless(
+            "it says half of it",
+            good,
+            &speaking(mark, |stream, id, _| {
+                let mut bytes = Vec::new();
+                encode_response(&mut bytes, id, &Response::NotFound);
+                let _ = stream.write_all(&bytes[..bytes.len() / 2]);
+                false
+            }),
+        );
+        useless(
+            "it takes its leave",
+            good,
+            &speaking(mark, |stream, _, _| refuse(stream, CONNECTION_ID, ErrorCode::BadRequest)),
+        );
+        useless(
+            "it knows no leader",
+            good,
+            &speaking(mark, |stream, id, _| refuse(stream, id, ErrorCode::NoLeader)),
+        );
+        useless(
+            "it is busy",
+            good,
+            &speaking(mark, |stream, id, _| refuse(stream, id, ErrorCode::Busy)),
+        );
+    }
+
+    /// Random bytes, with or without a valid preface, mixed with complete replies.
+    #[test]
+    fn random_bytes_fail_within_the_timeout() {
+        for seed in 0..30 {
+            let mut chance = SmallRng::seed_from_u64(seed);
+            let has_preface = chance.random_ratio(3, 4);
+            let noise: Vec<u8> = (0..chance.random_range(1..4096))
+                .map(|at| {
+                    // Short lengths now and then, so that some of it looks like frames.
+                    if at % 4 != 0 && chance.random_ratio(1, 3) { 0 } else { chance.random() }
+                })
+                .collect();
+            let server = serving(move |mut stream| {
+                let mut preface = [0; PREFACE.len()];
+                let _ = stream.read_exact(&mut preface);
+                if has_preface {
+                    let _ = stream.write_all(&PREFACE);
+                }
+                let _ = stream.write_all(&noise);
+                let _ = stream.read_to_end(&mut Vec::new());
+            });
+            for error in failing_calls(&server) {
+                assert_eq!(error.kind(), ErrorKind::NotApplied, "seed {seed}: {error}");
             }
-            let _ = stream.write_all(&noise);
-            let _ = stream.read_to_end(&mut Vec::new());
-        });
-        for error in failing_calls(&server) {
-            assert_eq!(error.kind(), ErrorKind::NotApplied, "seed {seed}: {error}");
         }
     }
 }

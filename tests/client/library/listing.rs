@@ -63,40 +63,44 @@ fn large_values_are_listed_one_per_page() {
     assert_eq!(listed.collect::<Result<BTreeMap<_, _>, _>>().unwrap(), values);
 }
 
-/// The first listing builds the index, and the later ones only read pages, on one connection.
-#[test]
-fn a_long_listing_does_not_block_other_calls() {
-    const KEYS: u32 = 300_000;
-    let server = Server::start(&["--fsync", "never"]);
-    let options = Options { connections_max: 1, ..options() };
-    let client = Client::connect([server.address()], options).unwrap();
-    fill(&client, KEYS);
-    let is_over = AtomicBool::new(false);
-    let mut waits = thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            let (mut waits, mut number) = (Vec::new(), 0);
-            while !is_over.load(Ordering::Relaxed) {
-                let comes = format!("item/{:08}/comes", number % KEYS);
-                let began = Instant::now();
-                client.set(&comes, "v").unwrap();
-                client.set(key(number % KEYS), "another").unwrap();
-                client.delete(&comes).unwrap();
-                waits.push(began.elapsed() / 3);
-                number = number.wrapping_add(7919);
+mod slow {
+    use super::*;
+
+    /// The first listing builds the index, and the later ones only read pages, on one connection.
+    #[test]
+    fn a_long_listing_does_not_block_other_calls() {
+        const KEYS: u32 = 300_000;
+        let server = Server::start(&["--fsync", "never"]);
+        let options = Options { connections_max: 1, ..options() };
+        let client = Client::connect([server.address()], options).unwrap();
+        fill(&client, KEYS);
+        let is_over = AtomicBool::new(false);
+        let mut waits = thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                let (mut waits, mut number) = (Vec::new(), 0);
+                while !is_over.load(Ordering::Relaxed) {
+                    let comes = format!("item/{:08}/comes", number % KEYS);
+                    let began = Instant::now();
+                    client.set(&comes, "v").unwrap();
+                    client.set(key(number % KEYS), "another").unwrap();
+                    client.delete(&comes).unwrap();
+                    waits.push(began.elapsed() / 3);
+                    number = number.wrapping_add(7919);
+                }
+                waits
+            });
+            for _ in 0..3 {
+                let keys = client.list("item/").map(|found| found.unwrap().0);
+                let stay = keys.filter(|key| key.ends_with(b"stays"));
+                assert!(stay.eq((0..KEYS).map(|number| key(number).into_bytes())));
             }
-            waits
+            is_over.store(true, Ordering::Relaxed);
+            writer.join().unwrap()
         });
-        for _ in 0..3 {
-            let keys = client.list("item/").map(|found| found.unwrap().0);
-            let stay = keys.filter(|key| key.ends_with(b"stays"));
-            assert!(stay.eq((0..KEYS).map(|number| key(number).into_bytes())));
-        }
-        is_over.store(true, Ordering::Relaxed);
-        writer.join().unwrap()
-    });
-    waits.sort_unstable();
-    let slow = waits[waits.len() * 99 / 100];
-    println!("{} rounds; 99 %: {slow:?}, longest: {:?}", waits.len(), waits.last().unwrap());
-    // If each listing blocked the client, there would be only three rounds.
-    assert!(waits.len() > 100, "only {} rounds", waits.len());
+        waits.sort_unstable();
+        let slow = waits[waits.len() * 99 / 100];
+        println!("{} rounds; 99 %: {slow:?}, longest: {:?}", waits.len(), waits.last().unwrap());
+        // If each listing blocked the client, there would be only three rounds.
+        assert!(waits.len() > 100, "only {} rounds", waits.len());
+    }
 }

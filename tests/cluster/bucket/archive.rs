@@ -15,247 +15,259 @@ fn ranges(bucket: &Bucket) -> String {
     succeeds(&mut bucket.command(&format!("wal ranges {ARCHIVE}")))
 }
 
-#[test]
-fn a_group_uploads_one_copy_and_continues_after_a_failover() {
-    let bucket = Bucket::in_memory();
-    let mut cluster = start(&bucket, 3, &[]);
-    for round in 1..=2 {
-        write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 5 * round);
-        // The next leader has to upload what this one could not.
-        bucket.set_faults(|_| Some(Fault::Error(503, "SlowDown")));
-        run(&cluster, &format!("SET last {round}"));
-        let leader = cluster.leader();
-        cluster.kill(leader);
-        cluster.leader();
-        bucket.heal();
-        cluster.start_node(leader);
-        await_archive(&cluster);
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_group_uploads_one_copy_and_continues_after_a_failover() {
+        let bucket = Bucket::in_memory();
+        let mut cluster = start(&bucket, 3, &[]);
+        for round in 1..=2 {
+            write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 5 * round);
+            // The next leader has to upload what this one could not.
+            bucket.set_faults(|_| Some(Fault::Error(503, "SlowDown")));
+            run(&cluster, &format!("SET last {round}"));
+            let leader = cluster.leader();
+            cluster.kill(leader);
+            cluster.leader();
+            bucket.heal();
+            cluster.start_node(leader);
+            await_archive(&cluster);
+        }
+        let directories =
+            bucket.keys("").into_iter().map(|it| it.split('/').nth(1).unwrap().to_owned());
+        assert_eq!(HashSet::<String>::from_iter(directories).len(), 1);
+        assert_eq!(ranges(&bucket).matches("cluster=").count(), 1, "{}", ranges(&bucket));
+        succeeds(&mut bucket.command(&format!("wal verify {ARCHIVE}")));
+        let new = restored(&bucket, ARCHIVE, &[]);
+        assert_eq!(
+            ["GET count", "GET last"].map(|it| run(&new, it)),
+            ["GET count", "GET last"].map(|it| run(&cluster, it))
+        );
     }
-    let directories =
-        bucket.keys("").into_iter().map(|it| it.split('/').nth(1).unwrap().to_owned());
-    assert_eq!(HashSet::<String>::from_iter(directories).len(), 1);
-    assert_eq!(ranges(&bucket).matches("cluster=").count(), 1, "{}", ranges(&bucket));
-    succeeds(&mut bucket.command(&format!("wal verify {ARCHIVE}")));
-    let new = restored(&bucket, ARCHIVE, &[]);
-    assert_eq!(
-        ["GET count", "GET last"].map(|it| run(&new, it)),
-        ["GET count", "GET last"].map(|it| run(&cluster, it))
-    );
-}
 
-#[test]
-fn an_idle_group_makes_no_request() {
-    let bucket = Bucket::in_memory();
-    let cluster = start(&bucket, 3, &[]);
-    run(&cluster, "SET key 1");
-    let commit = cluster.node(cluster.leader()).status_number("commit");
-    (1..=3).for_each(|id| cluster.node(id).wait_for_status("archived", |index| index >= commit));
-    bucket.take_requests();
-    // Meanwhile a busy node shows that many intervals have passed.
-    let other = Bucket::in_memory();
-    write_until(&start(&other, 1, &[]), "it has uploaded", || other.keys("log-").len() >= 7);
-    assert_eq!(Vec::from_iter(bucket.take_requests().into_iter().map(|it| it.head)), [""; 0]);
-}
+    #[test]
+    fn an_idle_group_makes_no_request() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 3, &[]);
+        run(&cluster, "SET key 1");
+        let commit = cluster.node(cluster.leader()).status_number("commit");
+        (1..=3)
+            .for_each(|id| cluster.node(id).wait_for_status("archived", |index| index >= commit));
+        bucket.take_requests();
+        // Meanwhile a busy node shows that many intervals have passed.
+        let other = Bucket::in_memory();
+        write_until(&start(&other, 1, &[]), "it has uploaded", || other.keys("log-").len() >= 7);
+        assert_eq!(Vec::from_iter(bucket.take_requests().into_iter().map(|it| it.head)), [""; 0]);
+    }
 
-#[test]
-fn a_failing_bucket_is_reported_with_its_error_and_leaves_no_gap() {
-    let (bucket, http) = (Bucket::in_memory(), free_address());
-    let mut cluster = start(&bucket, 1, &["--http-listen", &http]);
-    run(&cluster, "SET key 1");
-    await_archive(&cluster);
-    bucket.set_faults(|_| Some(Fault::Error(403, "AccountProblem")));
-    let status = || bucket.command("status -u").arg(cluster.address(1)).run().stderr;
-    write_until(&cluster, "the status has the error", || {
-        String::from_utf8_lossy(&status()).contains("AccountProblem: As told (HTTP 403)")
-    });
-    until("the console has it", || get(&http, "/status.json").body.find("AccountProblem"));
-    until("it lags", || metric(&http, "kvorum_archive_lag_seconds").filter(|it| *it > 0.0));
-    assert!(cluster.node(1).status_number("archive_lag_ms") > 0);
-    // A request that hangs delays neither writes nor the snapshot.
-    bucket.set_faults(|_| Some(Fault::Delay(Duration::from_secs(3600))));
-    assert_eq!(run(&cluster, "SET key 2"), "+OK");
-    succeeds(bucket.command("snapshot -u").arg(cluster.address(1)));
-    let log = cluster.terminate(1).stderr;
-    assert!(log.contains("AccountProblem") && !log.contains(SECRET_KEY), "{log}");
-    bucket.heal();
-    cluster.start_node(1);
-    await_archive(&cluster);
-    assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
-    assert_eq!(run(&restored(&bucket, ARCHIVE, &[]), "GET key"), run(&cluster, "GET key"));
-}
+    #[test]
+    fn a_failing_bucket_is_reported_with_its_error_and_leaves_no_gap() {
+        let (bucket, http) = (Bucket::in_memory(), free_address());
+        let mut cluster = start(&bucket, 1, &["--http-listen", &http]);
+        run(&cluster, "SET key 1");
+        await_archive(&cluster);
+        bucket.set_faults(|_| Some(Fault::Error(403, "AccountProblem")));
+        let status = || bucket.command("status -u").arg(cluster.address(1)).run().stderr;
+        write_until(&cluster, "the status has the error", || {
+            String::from_utf8_lossy(&status()).contains("AccountProblem: As told (HTTP 403)")
+        });
+        until("the console has it", || get(&http, "/status.json").body.find("AccountProblem"));
+        until("it lags", || metric(&http, "kvorum_archive_lag_seconds").filter(|it| *it > 0.0));
+        assert!(cluster.node(1).status_number("archive_lag_ms") > 0);
+        // A request that hangs delays neither writes nor the snapshot.
+        bucket.set_faults(|_| Some(Fault::Delay(Duration::from_secs(3600))));
+        assert_eq!(run(&cluster, "SET key 2"), "+OK");
+        succeeds(bucket.command("snapshot -u").arg(cluster.address(1)));
+        let log = cluster.terminate(1).stderr;
+        assert!(log.contains("AccountProblem") && !log.contains(SECRET_KEY), "{log}");
+        bucket.heal();
+        cluster.start_node(1);
+        await_archive(&cluster);
+        assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
+        assert_eq!(run(&restored(&bucket, ARCHIVE, &[]), "GET key"), run(&cluster, "GET key"));
+    }
 
-#[test]
-fn retention_deletes_old_objects_but_not_the_last_state() {
-    let bucket = Bucket::in_memory();
-    bucket.with_objects(|it| it.insert("store/notes.txt".into(), Vec::new()));
-    let cluster = start(&bucket, 1, &["--archive-retention=2s"]);
-    run(&cluster, "SET first 1");
-    write_until(&cluster, "there is a base", || !bucket.keys("snapshot-").is_empty());
-    let early = bucket.keys("-");
-    write_until(&cluster, "the early objects are gone", || {
-        verified(&bucket);
-        !bucket.keys("-").iter().any(|key| early.contains(key))
-    });
-    await_archive(&cluster);
-    until("only the last base is left", || (bucket.keys("snapshot-").len() == 1).then_some(()));
-    let new = restored(&bucket, ARCHIVE, &[]);
-    assert_eq!(run(&new, "EXISTS first"), ":1");
-    assert_eq!(run(&new, "GET count"), run(&cluster, "GET count"));
-    assert_eq!(bucket.keys("notes"), ["store/notes.txt"]);
-}
+    #[test]
+    fn retention_deletes_old_objects_but_not_the_last_state() {
+        let bucket = Bucket::in_memory();
+        bucket.with_objects(|it| it.insert("store/notes.txt".into(), Vec::new()));
+        let cluster = start(&bucket, 1, &["--archive-retention=2s"]);
+        run(&cluster, "SET first 1");
+        write_until(&cluster, "there is a base", || !bucket.keys("snapshot-").is_empty());
+        let early = bucket.keys("-");
+        write_until(&cluster, "the early objects are gone", || {
+            verified(&bucket);
+            !bucket.keys("-").iter().any(|key| early.contains(key))
+        });
+        await_archive(&cluster);
+        until("only the last base is left", || (bucket.keys("snapshot-").len() == 1).then_some(()));
+        let new = restored(&bucket, ARCHIVE, &[]);
+        assert_eq!(run(&new, "EXISTS first"), ":1");
+        assert_eq!(run(&new, "GET count"), run(&cluster, "GET count"));
+        assert_eq!(bucket.keys("notes"), ["store/notes.txt"]);
+    }
 
-#[test]
-fn a_server_that_lists_the_wrong_objects_loses_none() {
-    let bucket = Bucket::in_memory();
-    let cluster = start(&bucket, 1, &["--archive-retention=2s"]);
-    write_until(&cluster, "there is a base", || !bucket.keys("snapshot-").is_empty());
-    run(&cluster, "SET key 1");
-    await_archive(&cluster);
-    let newest = bucket.keys("log-").remove(0);
-    let listing = format!(
-        "<ListBucketResult><Contents><Key>{newest}</Key><Size>1</Size></Contents>\
-         </ListBucketResult>"
-    );
-    bucket.set_faults(move |it| {
-        it.query.contains_key("start-after").then(|| Fault::Reply(response(200, "", &listing)))
-    });
-    bucket.take_requests();
-    until("it looks for expired segments", || {
-        bucket.take_requests().iter().position(|it| it.query.contains_key("start-after"))
-    });
-    run(&cluster, "SET key 2");
-    await_archive(&cluster);
-    assert_eq!(bucket.keys(&newest).len(), 1);
-}
+    #[test]
+    fn a_server_that_lists_the_wrong_objects_loses_none() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &["--archive-retention=2s"]);
+        write_until(&cluster, "there is a base", || !bucket.keys("snapshot-").is_empty());
+        run(&cluster, "SET key 1");
+        await_archive(&cluster);
+        let newest = bucket.keys("log-").remove(0);
+        let listing = format!(
+            "<ListBucketResult><Contents><Key>{newest}</Key><Size>1</Size></Contents>\
+             </ListBucketResult>"
+        );
+        bucket.set_faults(move |it| {
+            it.query.contains_key("start-after").then(|| Fault::Reply(response(200, "", &listing)))
+        });
+        bucket.take_requests();
+        until("it looks for expired segments", || {
+            bucket.take_requests().iter().position(|it| it.query.contains_key("start-after"))
+        });
+        run(&cluster, "SET key 2");
+        await_archive(&cluster);
+        assert_eq!(bucket.keys(&newest).len(), 1);
+    }
 
-#[test]
-fn a_second_directory_with_the_same_history_is_no_other_store() {
-    let bucket = Bucket::in_memory();
-    let cluster = start(&bucket, 1, &[]);
-    write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 3);
-    // A leader that is deposed during its first upload leaves this behind.
-    let first = bucket.keys("log-").pop().unwrap();
-    let copy = format!("{}-{:016x}/{}", &first[..22], 7, first.rsplit('/').next().unwrap());
-    bucket.with_objects(|it| it.insert(copy, it[&first].clone()));
-    assert_eq!(ranges(&bucket).lines().count(), 2);
-    assert_has(&verified(&bucket), " keys=1 ");
-}
+    #[test]
+    fn a_second_directory_with_the_same_history_is_no_other_store() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 3);
+        // A leader that is deposed during its first upload leaves this behind.
+        let first = bucket.keys("log-").pop().unwrap();
+        let copy = format!("{}-{:016x}/{}", &first[..22], 7, first.rsplit('/').next().unwrap());
+        bucket.with_objects(|it| it.insert(copy, it[&first].clone()));
+        assert_eq!(ranges(&bucket).lines().count(), 2);
+        assert_has(&verified(&bucket), " keys=1 ");
+    }
 
-#[test]
-fn an_emptied_bucket_gets_a_new_base_and_counts_as_a_gap() {
-    let bucket = Bucket::in_memory();
-    let original = start(&bucket, 1, &[]);
-    run(&original, "SET first 1");
-    await_archive(&original);
-    // The log of a restored node does not reach back to the first entry.
-    let mut cluster = prepare(&bucket, 1, &[]);
-    cluster.restore(bucket.command(""), ARCHIVE.as_ref(), &[]);
-    await_archive(&cluster);
-    assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
-    cluster.terminate(1);
-    bucket.with_objects(|objects| objects.clear());
-    cluster.start_node(1);
-    run(&cluster, "SET second 2");
-    await_archive(&cluster);
-    assert_has(&verified(&bucket), " keys=2 ");
-    assert_eq!(cluster.node(1).status_number("archive_gaps"), 1);
-}
+    #[test]
+    fn an_emptied_bucket_gets_a_new_base_and_counts_as_a_gap() {
+        let bucket = Bucket::in_memory();
+        let original = start(&bucket, 1, &[]);
+        run(&original, "SET first 1");
+        await_archive(&original);
+        // The log of a restored node does not reach back to the first entry.
+        let mut cluster = prepare(&bucket, 1, &[]);
+        cluster.restore(bucket.command(""), ARCHIVE.as_ref(), &[]);
+        await_archive(&cluster);
+        assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
+        cluster.terminate(1);
+        bucket.with_objects(|objects| objects.clear());
+        cluster.start_node(1);
+        run(&cluster, "SET second 2");
+        await_archive(&cluster);
+        assert_has(&verified(&bucket), " keys=2 ");
+        assert_eq!(cluster.node(1).status_number("archive_gaps"), 1);
+    }
 
-#[test]
-fn objects_that_are_deleted_under_a_writing_leader_are_replaced() {
-    let bucket = Bucket::in_memory();
-    let cluster = start(&bucket, 1, &[]);
-    write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 4);
-    await_archive(&cluster);
-    bucket.with_objects(|objects| objects.clear());
-    write_until(&cluster, "it continues", || !bucket.keys("log-").is_empty());
-    assert_has(&error_of(&mut bucket.command(&format!("wal verify {ARCHIVE}"))), "no point");
-    bucket.set_faults(|it| {
-        it.path.contains("snapshot-").then_some(Fault::Delay(Duration::from_secs(2)))
-    });
-    write_until(&cluster, "it notices", || cluster.node(1).status_number("archive_gaps") == 1);
-    let archived = cluster.node(1).status_number("archived");
-    assert!(archived == 0 || !bucket.keys("snapshot-").is_empty(), "{archived}");
-    await_archive(&cluster);
-    assert_eq!(run(&restored(&bucket, ARCHIVE, &[]), "GET count"), run(&cluster, "GET count"));
-}
+    #[test]
+    fn objects_that_are_deleted_under_a_writing_leader_are_replaced() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        write_until(&cluster, "there are segments", || bucket.keys("log-").len() >= 4);
+        await_archive(&cluster);
+        bucket.with_objects(|objects| objects.clear());
+        write_until(&cluster, "it continues", || !bucket.keys("log-").is_empty());
+        assert_has(&error_of(&mut bucket.command(&format!("wal verify {ARCHIVE}"))), "no point");
+        bucket.set_faults(|it| {
+            it.path.contains("snapshot-").then_some(Fault::Delay(Duration::from_secs(2)))
+        });
+        write_until(&cluster, "it notices", || cluster.node(1).status_number("archive_gaps") == 1);
+        let archived = cluster.node(1).status_number("archived");
+        assert!(archived == 0 || !bucket.keys("snapshot-").is_empty(), "{archived}");
+        await_archive(&cluster);
+        assert_eq!(run(&restored(&bucket, ARCHIVE, &[]), "GET count"), run(&cluster, "GET count"));
+    }
 
-#[test]
-fn two_stores_in_one_prefix_keep_their_objects_and_must_be_told_apart() {
-    let bucket = Bucket::in_memory();
-    let first = start(&bucket, 1, &[]);
-    run(&first, "SET name first");
-    await_archive(&first);
-    let (objects, ranges) = (bucket.keys(""), ranges(&bucket));
-    let second = start(&bucket, 1, &["--archive-retention=2s"]);
-    write_until(&second, "it deletes", || bucket.take_requests().iter().any(|it| it.is_deletion()));
-    assert!(objects.iter().all(|key| bucket.keys(key).len() == 1));
-    let error = error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run")));
-    assert_has(&error, "choose one with --cluster");
-    let id = &ranges.split("cluster=").nth(1).unwrap()[..16];
-    assert_eq!(run(&restored(&bucket, ARCHIVE, &["--cluster", id]), "STRLEN name"), ":5");
-}
+    #[test]
+    fn two_stores_in_one_prefix_keep_their_objects_and_must_be_told_apart() {
+        let bucket = Bucket::in_memory();
+        let first = start(&bucket, 1, &[]);
+        run(&first, "SET name first");
+        await_archive(&first);
+        let (objects, ranges) = (bucket.keys(""), ranges(&bucket));
+        let second = start(&bucket, 1, &["--archive-retention=2s"]);
+        write_until(&second, "it deletes", || {
+            bucket.take_requests().iter().any(|it| it.is_deletion())
+        });
+        assert!(objects.iter().all(|key| bucket.keys(key).len() == 1));
+        let error = error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run")));
+        assert_has(&error, "choose one with --cluster");
+        let id = &ranges.split("cluster=").nth(1).unwrap()[..16];
+        assert_eq!(run(&restored(&bucket, ARCHIVE, &["--cluster", id]), "STRLEN name"), ":5");
+    }
 
-#[test]
-fn a_dry_run_does_not_blame_the_archive_for_its_temporary_directory() {
-    let bucket = Bucket::in_memory();
-    let cluster = start(&bucket, 1, &[]);
-    run(&cluster, "SET name first");
-    await_archive(&cluster);
-    run(&cluster, "SAVE");
-    until("the archive has a snapshot", || {
-        bucket.keys("").iter().any(|it| it.contains("snapshot")).then_some(())
-    });
-    let mut check = bucket.command(&format!("restore {ARCHIVE} --dry-run"));
-    let error = error_of(check.env("TMPDIR", "/proc/none"));
-    assert!(error.contains("$TMPDIR") && !error.contains("faults"), "{error}");
-}
+    #[test]
+    fn a_dry_run_does_not_blame_the_archive_for_its_temporary_directory() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        run(&cluster, "SET name first");
+        await_archive(&cluster);
+        run(&cluster, "SAVE");
+        until("the archive has a snapshot", || {
+            bucket.keys("").iter().any(|it| it.contains("snapshot")).then_some(())
+        });
+        let mut check = bucket.command(&format!("restore {ARCHIVE} --dry-run"));
+        let error = error_of(check.env("TMPDIR", "/proc/none"));
+        assert!(error.contains("$TMPDIR") && !error.contains("faults"), "{error}");
+    }
 
-#[test]
-fn a_restored_store_continues_the_prefix_and_does_not_damage_its_original() {
-    let bucket = Bucket::in_memory();
-    let original = start(&bucket, 1, &[]);
-    run(&original, "SET before 1");
-    await_archive(&original);
-    let (line, mut new) = (verified(&bucket), prepare(&bucket, 1, &[]));
-    new.restore(bucket.command(""), ARCHIVE.as_ref(), &[]);
-    run(&new, "MSET after 1 more 1");
-    await_archive(&new);
-    // The original is idle, so only the operator knows that the copy is a drill.
-    let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
-    let refusal = error_of(&mut check(""));
-    let newest = &refusal.split("is that of cluster ").nth(1).expect(&refusal)[..16];
-    assert_has(&output_of(&mut check(&format!("--cluster {newest}"))), " keys=3 ");
+    #[test]
+    fn a_restored_store_continues_the_prefix_and_does_not_damage_its_original() {
+        let bucket = Bucket::in_memory();
+        let original = start(&bucket, 1, &[]);
+        run(&original, "SET before 1");
+        await_archive(&original);
+        let (line, mut new) = (verified(&bucket), prepare(&bucket, 1, &[]));
+        new.restore(bucket.command(""), ARCHIVE.as_ref(), &[]);
+        run(&new, "MSET after 1 more 1");
+        await_archive(&new);
+        // The original is idle, so only the operator knows that the copy is a drill.
+        let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
+        let refusal = error_of(&mut check(""));
+        let newest = &refusal.split("is that of cluster ").nth(1).expect(&refusal)[..16];
+        assert_has(&output_of(&mut check(&format!("--cluster {newest}"))), " keys=3 ");
 
-    run(&original, "SET later 1");
-    await_archive(&original);
-    assert_has(&error_of(&mut check("")), "--cluster");
-    let id = &line.split("cluster=").nth(1).unwrap()[..16];
-    assert_eq!(run(&restored(&bucket, ARCHIVE, &["--cluster", id]), "EXISTS later after"), ":1");
-}
+        run(&original, "SET later 1");
+        await_archive(&original);
+        assert_has(&error_of(&mut check("")), "--cluster");
+        let id = &line.split("cluster=").nth(1).unwrap()[..16];
+        assert_eq!(
+            run(&restored(&bucket, ARCHIVE, &["--cluster", id]), "EXISTS later after"),
+            ":1"
+        );
+    }
 
-#[test]
-fn a_copy_of_a_data_directory_leaves_the_history_of_its_original() {
-    let bucket = Bucket::in_memory();
-    let mut cluster = start(&bucket, 1, &[]);
-    run(&cluster, "SET before 1");
-    cluster.terminate(1);
-    let (data, copy) = (cluster.data(1), cluster.data(1).with_extension("copy"));
-    succeeds(Command::new("cp").arg("-a").args([&data, &copy]));
-    cluster.start_node(1);
-    run(&cluster, "MSET a 1 b 2");
-    await_archive(&cluster);
-    cluster.terminate(1);
-    let objects = bucket.with_objects(|objects| objects.clone());
-    cluster.keep_data_in(1, copy);
-    cluster.start_node(1);
-    run(&cluster, "SET c 3");
-    await_archive(&cluster);
-    assert!(bucket.with_objects(|now| objects.iter().all(|(key, it)| now.get(key) == Some(it))));
-    let directories =
-        bucket.keys("").into_iter().map(|it| it.rsplit_once('/').unwrap().0.to_owned());
-    let keys = HashSet::<String>::from_iter(directories).into_iter().map(|directory| {
-        run(&restored(&bucket, &format!("s3://backups/{directory}"), &[]), "DBSIZE")
-    });
-    assert_eq!(HashSet::from_iter(keys), HashSet::from([":2".to_owned(), ":3".to_owned()]));
+    #[test]
+    fn a_copy_of_a_data_directory_leaves_the_history_of_its_original() {
+        let bucket = Bucket::in_memory();
+        let mut cluster = start(&bucket, 1, &[]);
+        run(&cluster, "SET before 1");
+        cluster.terminate(1);
+        let (data, copy) = (cluster.data(1), cluster.data(1).with_extension("copy"));
+        succeeds(Command::new("cp").arg("-a").args([&data, &copy]));
+        cluster.start_node(1);
+        run(&cluster, "MSET a 1 b 2");
+        await_archive(&cluster);
+        cluster.terminate(1);
+        let objects = bucket.with_objects(|objects| objects.clone());
+        cluster.keep_data_in(1, copy);
+        cluster.start_node(1);
+        run(&cluster, "SET c 3");
+        await_archive(&cluster);
+        assert!(
+            bucket.with_objects(|now| objects.iter().all(|(key, it)| now.get(key) == Some(it)))
+        );
+        let directories =
+            bucket.keys("").into_iter().map(|it| it.rsplit_once('/').unwrap().0.to_owned());
+        let keys = HashSet::<String>::from_iter(directories).into_iter().map(|directory| {
+            run(&restored(&bucket, &format!("s3://backups/{directory}"), &[]), "DBSIZE")
+        });
+        assert_eq!(HashSet::from_iter(keys), HashSet::from([":2".to_owned(), ":3".to_owned()]));
+    }
 }

@@ -50,16 +50,6 @@ fn a_backup_survives_failing_requests() {
 }
 
 #[test]
-fn real_seaweedfs_takes_a_backup_despite_failing_requests() {
-    Bucket::on_seaweedfs().iter().for_each(backs_up_in_parts_and_resumes_downloads);
-}
-
-#[test]
-fn real_moto_takes_a_backup_despite_failing_requests() {
-    Bucket::on_moto().iter().for_each(backs_up_in_parts_and_resumes_downloads);
-}
-
-#[test]
 fn a_refused_backup_leaves_nothing_in_the_bucket() {
     let (bucket, cluster) = (Bucket::in_memory(), Cluster::start(1));
     fill(&cluster, 20);
@@ -181,4 +171,18 @@ fn a_tiered_node_is_archived_and_restored_within_its_limit() {
         " keys=30 ",
     );
     assert_eq!(run(&restored(&bucket, ARCHIVE, &[limit]), "STRLEN large:0"), ":1048577");
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn real_seaweedfs_takes_a_backup_despite_failing_requests() {
+        Bucket::on_seaweedfs().iter().for_each(backs_up_in_parts_and_resumes_downloads);
+    }
+
+    #[test]
+    fn real_moto_takes_a_backup_despite_failing_requests() {
+        Bucket::on_moto().iter().for_each(backs_up_in_parts_and_resumes_downloads);
+    }
 }

@@ -115,74 +115,84 @@ fn survives_the_loss_of_all_machines(bucket: &Bucket) {
     });
 }
 
-#[test]
-fn keys_that_have_moved_to_a_group_with_a_failing_archive_are_not_lost_silently() {
-    let bucket = Bucket::in_memory();
-    let mut machines = Machines::prepare(1, &format!("--groups=2 --archive-dir={ARCHIVE}"));
-    machines.own_environment = bucket.environment();
-    machines.launch(1, "");
-    machines.settle();
-    let client = machines.client();
-    (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
-    let check = || bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
-    let await_check = |what, is_done: &dyn Fn(&Output) -> bool| {
-        poll(Duration::from_millis(200), what, || Some(check()).filter(is_done))
-    };
-    await_check("all keys are archived", &|output| keys(output) == 40);
-    let cluster = second_cluster(&bucket);
-    bucket.set_faults(move |it| {
-        (it.method == "PUT" && it.path.contains(&cluster))
-            .then_some(Fault::Error(403, "AccessDenied"))
-    });
-    machines.run("shard move 0-4000 --to 2");
-    // At first, the restore goes back to a time before the move.
-    let has = |output: &Output, text| String::from_utf8_lossy(&output.stderr).contains(text);
-    assert_eq!(keys(&await_check("it goes back", &|it| has(it, "slots were moving"))), 40);
-    let refusal = await_check("that is too far", &|output| {
+mod programs {
+    use super::*;
+
+    #[test]
+    fn real_seaweedfs_returns_a_store() {
+        Bucket::on_seaweedfs().iter().for_each(survives_the_loss_of_all_machines);
+    }
+
+    #[test]
+    fn real_moto_returns_a_store() {
+        Bucket::on_moto().iter().for_each(survives_the_loss_of_all_machines);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn keys_that_have_moved_to_a_group_with_a_failing_archive_are_not_lost_silently() {
+        let bucket = Bucket::in_memory();
+        let mut machines = Machines::prepare(1, &format!("--groups=2 --archive-dir={ARCHIVE}"));
+        machines.own_environment = bucket.environment();
+        machines.launch(1, "");
+        machines.settle();
+        let client = machines.client();
         (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
-        !output.status.success()
-    });
-    assert!(has(&refusal, "such as --to-time"), "{refusal:?}");
-}
+        let check = || bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
+        let await_check = |what, is_done: &dyn Fn(&Output) -> bool| {
+            poll(Duration::from_millis(200), what, || Some(check()).filter(is_done))
+        };
+        await_check("all keys are archived", &|output| keys(output) == 40);
+        let cluster = second_cluster(&bucket);
+        bucket.set_faults(move |it| {
+            (it.method == "PUT" && it.path.contains(&cluster))
+                .then_some(Fault::Error(403, "AccessDenied"))
+        });
+        machines.run("shard move 0-4000 --to 2");
+        // At first, the restore goes back to a time before the move.
+        let has = |output: &Output, text| String::from_utf8_lossy(&output.stderr).contains(text);
+        assert_eq!(keys(&await_check("it goes back", &|it| has(it, "slots were moving"))), 40);
+        let refusal = await_check("that is too far", &|output| {
+            (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
+            !output.status.success()
+        });
+        assert!(has(&refusal, "such as --to-time"), "{refusal:?}");
+    }
 
-#[test]
-fn a_store_is_told_apart_from_the_empty_one_that_has_started_in_its_place() {
-    let bucket = Bucket::in_memory();
-    let mut machines = Machines::prepare(3, &format!("--groups=2 --archive-dir={ARCHIVE}"));
-    machines.own_environment = bucket.environment();
-    let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
-    (1..=3).for_each(|id| machines.launch(id, ""));
-    machines.settle();
-    let client = machines.client();
-    (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
-    let is_whole = |output: &Output| keys(output) == 40;
-    poll(Duration::from_millis(200), "it is archived", || Some(check("").run()).filter(is_whole));
-    let cluster = second_cluster(&bucket);
-    (1..=3).for_each(|id| machines.kill(id));
-    (1..=3).for_each(|id| fs::remove_dir_all(machines.data(id)).unwrap());
+    #[test]
+    fn a_store_is_told_apart_from_the_empty_one_that_has_started_in_its_place() {
+        let bucket = Bucket::in_memory();
+        let mut machines = Machines::prepare(3, &format!("--groups=2 --archive-dir={ARCHIVE}"));
+        machines.own_environment = bucket.environment();
+        let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
+        (1..=3).for_each(|id| machines.launch(id, ""));
+        machines.settle();
+        let client = machines.client();
+        (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
+        let is_whole = |output: &Output| keys(output) == 40;
+        poll(Duration::from_millis(200), "it is archived", || {
+            Some(check("").run()).filter(is_whole)
+        });
+        let cluster = second_cluster(&bucket);
+        (1..=3).for_each(|id| machines.kill(id));
+        (1..=3).for_each(|id| fs::remove_dir_all(machines.data(id)).unwrap());
 
-    let bases = bucket.keys("snapshot-").len();
-    (1..=3).for_each(|id| machines.launch(id, ""));
-    machines.settle();
-    until("it is archived too", || (bucket.keys("snapshot-").len() >= bases + 2).then_some(()));
-    assert_has(&error_of(&mut check("")), "choose one with --cluster");
-    assert!(is_whole(&check(&format!("--cluster {cluster}")).run()));
-    (1..=3).for_each(|id| machines.process(id).kill());
-    let logs = [1, 2, 3].map(|id| machines.take(id).output().stderr).concat();
-    assert_has(&String::from_utf8_lossy(&logs), "the backup of an earlier store");
-}
+        let bases = bucket.keys("snapshot-").len();
+        (1..=3).for_each(|id| machines.launch(id, ""));
+        machines.settle();
+        until("it is archived too", || (bucket.keys("snapshot-").len() >= bases + 2).then_some(()));
+        assert_has(&error_of(&mut check("")), "choose one with --cluster");
+        assert!(is_whole(&check(&format!("--cluster {cluster}")).run()));
+        (1..=3).for_each(|id| machines.process(id).kill());
+        let logs = [1, 2, 3].map(|id| machines.take(id).output().stderr).concat();
+        assert_has(&String::from_utf8_lossy(&logs), "the backup of an earlier store");
+    }
 
-#[test]
-fn a_store_returns_from_its_bucket() {
-    survives_the_loss_of_all_machines(&Bucket::in_memory());
-}
-
-#[test]
-fn real_seaweedfs_returns_a_store() {
-    Bucket::on_seaweedfs().iter().for_each(survives_the_loss_of_all_machines);
-}
-
-#[test]
-fn real_moto_returns_a_store() {
-    Bucket::on_moto().iter().for_each(survives_the_loss_of_all_machines);
+    #[test]
+    fn a_store_returns_from_its_bucket() {
+        survives_the_loss_of_all_machines(&Bucket::in_memory());
+    }
 }

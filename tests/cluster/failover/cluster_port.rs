@@ -146,55 +146,6 @@ fn a_request_waits_for_an_election() {
 }
 
 #[test]
-fn the_log_has_the_current_addresses_of_the_current_members() {
-    let places = (1..=3).map(|_| {
-        let place = Place::free();
-        Place { arguments: vec!["--cluster-listen".into(), place.client.clone()], ..place }
-    });
-    let mut cluster = Cluster::prepare_at(places.collect(), 3, &[]);
-    (1..=3).for_each(|id| cluster.start_node(id));
-    let mut client = Resp::connect(cluster.address(1));
-    let mut await_node = |address: &str, is_listed: bool| {
-        until("the node's list changes", || {
-            (ask(&mut client, "CLUSTER NODES").contains(address) == is_listed).then_some(())
-        });
-    };
-    await_node(cluster.address(2), true);
-    await_node(cluster.address(3), true);
-    assert_eq!(cluster.node(1).status("keys"), "0");
-    cluster.terminate(2);
-    cluster.start_node_with(2, &["--cluster-advertise", "localhost:7002"]);
-    await_node("localhost:7002@0", true);
-
-    let directory = tempfile::tempdir().unwrap();
-    let run = |words: &[&str]| {
-        let output = kvorum().args(words).current_dir(&directory).run();
-        assert!(output.status.success(), "{output:?}");
-    };
-    run(&["backup", "backup.kv", "--servers", &cluster.servers()]);
-    run(&["member", "remove", "3", "--servers", &cluster.servers()]);
-    await_node(cluster.address(3), false);
-    drop(cluster);
-
-    // Node 2 of the restored cluster does not start, so only the backup has a record for it.
-    let (address, mut restored) = (free_address(), Cluster::prepare(3, 0, &[]));
-    let members: Vec<_> =
-        restored.member_list().members().iter().map(|it| it.to_string()).collect();
-    for id in [1, 3] {
-        let (data, id) = (restored.data(id), id.to_string());
-        let mut words = vec!["restore", "backup.kv", "--data", data.to_str().unwrap(), "--id", &id];
-        words.extend(members.iter().flat_map(|member| ["--member", member]));
-        run(&words);
-    }
-    restored.start_node_with(1, &["--cluster-listen", &address]);
-    restored.start_node(3);
-    restored.leader();
-    let mut client = Resp::connect(&address);
-    assert_contains(&ask(&mut client, "CLUSTER INFO"), "cluster_known_nodes:1\r\n");
-    assert_eq!(ask(&mut client, "INCR k"), ":1", "it serves the request whichever node leads");
-}
-
-#[test]
 fn the_members_of_a_group_share_a_shard_id_and_count_only_their_own_subscribers() {
     let nodes = Nodes::start(&[]);
     let [mut first, mut second] = [1, 2].map(|id| nodes.cluster_client(id));
@@ -204,4 +155,58 @@ fn the_members_of_a_group_share_a_shard_id_and_count_only_their_own_subscribers(
     let mut subscriber = Resp::connect(nodes.cluster.address(1));
     ask(&mut subscriber, "SUBSCRIBE news");
     assert_eq!([first, second].map(|mut it| ask(&mut it, "PUBLISH news m")), [":1", ":0"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_log_has_the_current_addresses_of_the_current_members() {
+        let places = (1..=3).map(|_| {
+            let place = Place::free();
+            Place { arguments: vec!["--cluster-listen".into(), place.client.clone()], ..place }
+        });
+        let mut cluster = Cluster::prepare_at(places.collect(), 3, &[]);
+        (1..=3).for_each(|id| cluster.start_node(id));
+        let mut client = Resp::connect(cluster.address(1));
+        let mut await_node = |address: &str, is_listed: bool| {
+            until("the node's list changes", || {
+                (ask(&mut client, "CLUSTER NODES").contains(address) == is_listed).then_some(())
+            });
+        };
+        await_node(cluster.address(2), true);
+        await_node(cluster.address(3), true);
+        assert_eq!(cluster.node(1).status("keys"), "0");
+        cluster.terminate(2);
+        cluster.start_node_with(2, &["--cluster-advertise", "localhost:7002"]);
+        await_node("localhost:7002@0", true);
+
+        let directory = tempfile::tempdir().unwrap();
+        let run = |words: &[&str]| {
+            let output = kvorum().args(words).current_dir(&directory).run();
+            assert!(output.status.success(), "{output:?}");
+        };
+        run(&["backup", "backup.kv", "--servers", &cluster.servers()]);
+        run(&["member", "remove", "3", "--servers", &cluster.servers()]);
+        await_node(cluster.address(3), false);
+        drop(cluster);
+
+        // Node 2 of the restored cluster does not start, so only the backup has a record for it.
+        let (address, mut restored) = (free_address(), Cluster::prepare(3, 0, &[]));
+        let members: Vec<_> =
+            restored.member_list().members().iter().map(|it| it.to_string()).collect();
+        for id in [1, 3] {
+            let (data, id) = (restored.data(id), id.to_string());
+            let mut words =
+                vec!["restore", "backup.kv", "--data", data.to_str().unwrap(), "--id", &id];
+            words.extend(members.iter().flat_map(|member| ["--member", member]));
+            run(&words);
+        }
+        restored.start_node_with(1, &["--cluster-listen", &address]);
+        restored.start_node(3);
+        restored.leader();
+        let mut client = Resp::connect(&address);
+        assert_contains(&ask(&mut client, "CLUSTER INFO"), "cluster_known_nodes:1\r\n");
+        assert_eq!(ask(&mut client, "INCR k"), ":1", "it serves the request whichever node leads");
+    }
 }

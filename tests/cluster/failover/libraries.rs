@@ -66,64 +66,74 @@ fn writers_follow_the_leader(
     }
 }
 
-#[test]
-fn libraries_follow_the_leader() {
-    let mut nodes = Nodes::start(&["--follower-writes", "redirect"]);
-    let modes = [
-        ("sentinel", nodes.cluster.servers()),
-        ("sentinel", nodes.sentinel_ports.join(",")),
-        ("cluster", nodes.cluster_ports.join(",")),
-    ];
-    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, Cluster::kill);
-}
+mod programs {
+    use super::*;
 
-#[test]
-fn libraries_leave_a_former_leader_that_refuses_writes() {
-    let mut nodes = Nodes::start(&["--follower-writes", "redirect"]);
-    let modes = [("sentinel", nodes.sentinel_ports.join(","))];
-    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |cluster, id| {
-        let mut client = Resp::connect(cluster.address(id));
-        until("the failover starts", || ask(&mut client, "SENTINEL failover mymaster").find("+OK"));
-        until("another node is the leader", || (cluster.leader() != id).then_some(()));
-    });
-}
+    #[test]
+    fn libraries_follow_the_leader() {
+        let mut nodes = Nodes::start(&["--follower-writes", "redirect"]);
+        let modes = [
+            ("sentinel", nodes.cluster.servers()),
+            ("sentinel", nodes.sentinel_ports.join(",")),
+            ("cluster", nodes.cluster_ports.join(",")),
+        ];
+        writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, Cluster::kill);
+    }
 
-#[test]
-fn libraries_leave_a_leader_that_is_cut_off() {
-    let mut nodes = Nodes::prepare(&[]);
-    let relays = nodes.cluster.relay_peers();
-    (1..=3).for_each(|id| nodes.cluster.start_node(id));
-    nodes.await_addresses(Resp::connect);
-    // The libraries ask their first seed first.
-    let first = nodes.cluster.leader() - 1;
-    let seeds = |ports: &[String]| [&ports[first..], &ports[..first]].concat().join(",");
-    let modes =
-        [("sentinel", seeds(&nodes.sentinel_ports)), ("cluster", seeds(&nodes.cluster_ports))];
-    writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |_, id| relays[id - 1].cut());
-}
+    #[test]
+    fn libraries_leave_a_former_leader_that_refuses_writes() {
+        let mut nodes = Nodes::start(&["--follower-writes", "redirect"]);
+        let modes = [("sentinel", nodes.sentinel_ports.join(","))];
+        writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |cluster, id| {
+            let mut client = Resp::connect(cluster.address(id));
+            until("the failover starts", || {
+                ask(&mut client, "SENTINEL failover mymaster").find("+OK")
+            });
+            until("another node is the leader", || (cluster.leader() != id).then_some(()));
+        });
+    }
 
-#[test]
-fn libraries_follow_the_leader_with_a_password_and_tls() {
-    let (certificates, file) = (Certificates::new(), tempfile::NamedTempFile::new().unwrap());
-    std::fs::write(&file, PASSWORD).unwrap();
-    let tls = certificates.flags("node");
-    let mut flags = vec!["--follower-writes", "forward"];
-    flags.extend(["--password-file", file.path().to_str().unwrap()]);
-    flags.extend(tls.iter().map(String::as_str));
-    let mut nodes = Nodes::launch(&flags);
-    let connect = |address: &str| {
-        let mut client = Resp::connect(address);
-        assert_eq!(client.ask(&["AUTH", PASSWORD]), ["+OK "]);
-        client
-    };
-    nodes.await_addresses(connect);
-    let refusal = "-NOAUTH Authentication required.";
-    assert_eq!(ask(&mut nodes.sentinel_client(1), "SENTINEL masters"), refusal);
-    assert_eq!(ask(&mut nodes.cluster_client(1), "CLUSTER SLOTS"), refusal);
-    assert_eq!(ask(&mut nodes.cluster_client(1), "MGET a b"), refusal);
-    let modes =
-        [("sentinel", nodes.sentinel_ports.join(",")), ("cluster", nodes.cluster_ports.join(","))];
-    let ca = certificates.word("ca.crt");
-    let variables = [("PASSWORD", PASSWORD), ("CA", &ca)];
-    writers_follow_the_leader(&mut nodes, &modes, &variables, connect, Cluster::kill);
+    #[test]
+    fn libraries_leave_a_leader_that_is_cut_off() {
+        let mut nodes = Nodes::prepare(&[]);
+        let relays = nodes.cluster.relay_peers();
+        (1..=3).for_each(|id| nodes.cluster.start_node(id));
+        nodes.await_addresses(Resp::connect);
+        // The libraries ask their first seed first.
+        let first = nodes.cluster.leader() - 1;
+        let seeds = |ports: &[String]| [&ports[first..], &ports[..first]].concat().join(",");
+        let modes =
+            [("sentinel", seeds(&nodes.sentinel_ports)), ("cluster", seeds(&nodes.cluster_ports))];
+        writers_follow_the_leader(&mut nodes, &modes, &[], Resp::connect, |_, id| {
+            relays[id - 1].cut()
+        });
+    }
+
+    #[test]
+    fn libraries_follow_the_leader_with_a_password_and_tls() {
+        let (certificates, file) = (Certificates::new(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&file, PASSWORD).unwrap();
+        let tls = certificates.flags("node");
+        let mut flags = vec!["--follower-writes", "forward"];
+        flags.extend(["--password-file", file.path().to_str().unwrap()]);
+        flags.extend(tls.iter().map(String::as_str));
+        let mut nodes = Nodes::launch(&flags);
+        let connect = |address: &str| {
+            let mut client = Resp::connect(address);
+            assert_eq!(client.ask(&["AUTH", PASSWORD]), ["+OK "]);
+            client
+        };
+        nodes.await_addresses(connect);
+        let refusal = "-NOAUTH Authentication required.";
+        assert_eq!(ask(&mut nodes.sentinel_client(1), "SENTINEL masters"), refusal);
+        assert_eq!(ask(&mut nodes.cluster_client(1), "CLUSTER SLOTS"), refusal);
+        assert_eq!(ask(&mut nodes.cluster_client(1), "MGET a b"), refusal);
+        let modes = [
+            ("sentinel", nodes.sentinel_ports.join(",")),
+            ("cluster", nodes.cluster_ports.join(",")),
+        ];
+        let ca = certificates.word("ca.crt");
+        let variables = [("PASSWORD", PASSWORD), ("CA", &ca)];
+        writers_follow_the_leader(&mut nodes, &modes, &variables, connect, Cluster::kill);
+    }
 }

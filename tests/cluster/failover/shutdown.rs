@@ -44,41 +44,6 @@ fn count_on(mut stream: TcpStream, answered: &AtomicU64, is_done: &AtomicBool) {
 }
 
 #[test]
-fn a_rolling_restart_answers_every_applied_write_without_an_error() {
-    let mut cluster = Cluster::start_with(3, 0, &FORWARD);
-    let addresses = [1, 2, 3].map(|id| cluster.address(id).to_owned());
-    let (answered, is_done) = ([(); 3].map(|()| AtomicU64::new(0)), AtomicBool::new(false));
-    let await_progress = || {
-        for answered in &answered {
-            let before = answered.load(Relaxed);
-            until("each node answers", || (answered.load(Relaxed) > before).then_some(()));
-        }
-    };
-    thread::scope(|scope| {
-        let (_stop, is_done) = (SetOnDrop(&is_done), &is_done);
-        for (address, answered) in addresses.iter().zip(&answered).cycle().take(6) {
-            scope.spawn(move || {
-                let connect = || match is_done.load(Relaxed) {
-                    true => Some(None),
-                    false => TcpStream::connect(address).ok().map(Some),
-                };
-                while let Some(stream) = until("the node listens", connect) {
-                    count_on(stream, answered, is_done);
-                }
-            });
-        }
-        await_progress();
-        for id in [cluster.followers(), vec![cluster.leader()]].concat() {
-            assert_eq!(cluster.terminate(id).code, Some(0));
-            cluster.start_node(id);
-            await_progress();
-        }
-    });
-    let answered: u64 = answered.iter().map(|count| count.load(Relaxed)).sum();
-    assert_eq!(cluster.text(1).ask("GET counter"), format!("VALUE {answered}"));
-}
-
-#[test]
 fn a_node_without_a_majority_fails_its_requests_before_it_exits() {
     let mut cluster = Cluster::prepare(3, 0, &FORWARD);
     cluster.start_node_with(1, &["--quorum-timeout-ms", "60000"]);
@@ -108,4 +73,43 @@ fn a_node_is_unready_but_serves_during_the_shutdown_delay() {
 #[test]
 fn a_node_stops_after_the_shutdown_delay() {
     assert_eq!(Server::start(&["--shutdown-delay", "50ms"]).terminate().code, Some(0));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_rolling_restart_answers_every_applied_write_without_an_error() {
+        let mut cluster = Cluster::start_with(3, 0, &FORWARD);
+        let addresses = [1, 2, 3].map(|id| cluster.address(id).to_owned());
+        let (answered, is_done) = ([(); 3].map(|()| AtomicU64::new(0)), AtomicBool::new(false));
+        let await_progress = || {
+            for answered in &answered {
+                let before = answered.load(Relaxed);
+                until("each node answers", || (answered.load(Relaxed) > before).then_some(()));
+            }
+        };
+        thread::scope(|scope| {
+            let (_stop, is_done) = (SetOnDrop(&is_done), &is_done);
+            for (address, answered) in addresses.iter().zip(&answered).cycle().take(6) {
+                scope.spawn(move || {
+                    let connect = || match is_done.load(Relaxed) {
+                        true => Some(None),
+                        false => TcpStream::connect(address).ok().map(Some),
+                    };
+                    while let Some(stream) = until("the node listens", connect) {
+                        count_on(stream, answered, is_done);
+                    }
+                });
+            }
+            await_progress();
+            for id in [cluster.followers(), vec![cluster.leader()]].concat() {
+                assert_eq!(cluster.terminate(id).code, Some(0));
+                cluster.start_node(id);
+                await_progress();
+            }
+        });
+        let answered: u64 = answered.iter().map(|count| count.load(Relaxed)).sum();
+        assert_eq!(cluster.text(1).ask("GET counter"), format!("VALUE {answered}"));
+    }
 }

@@ -31,29 +31,33 @@ fn change_and_kill(cluster: &mut Cluster, chance: &mut SmallRng, words: &[&str])
     });
 }
 
-/// Each addition, promotion, demotion and removal takes effect once, whichever node is killed.
-#[test]
-fn membership_changes_survive_killed_voters() {
-    let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
-    write_ballast(&cluster);
-    let mut chance = SmallRng::seed_from_u64(4);
-    under_load(&mut cluster, |cluster| {
-        for _ in 0..rounds() {
-            let new = cluster.add_node();
-            let place = format!("{new}={}/{}", cluster.address(new), cluster.peer_address(new));
-            let id = new.to_string();
-            change_and_kill(cluster, &mut chance, &["add", "--learner", &place]);
-            cluster.start_node(new);
-            change_and_kill(cluster, &mut chance, &["add", &place]);
-            change_and_kill(cluster, &mut chance, &["demote", &id]);
-            change_and_kill(cluster, &mut chance, &["promote", &id]);
-            change_and_kill(cluster, &mut chance, &["remove", &id]);
-            let exit = cluster.wait_for_end(new);
-            assert!(exit.error_line().contains("was removed"), "{exit:?}");
-            until("everybody counts the same", || {
-                let counts = |id| cluster.node(id).status("voters") == "1,2,3";
-                (1..=3).all(counts).then_some(())
-            });
-        }
-    });
+mod slow {
+    use super::*;
+
+    /// Each addition, promotion, demotion and removal takes effect once, whichever node is killed.
+    #[test]
+    fn membership_changes_survive_killed_voters() {
+        let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
+        write_ballast(&cluster);
+        let mut chance = SmallRng::seed_from_u64(4);
+        under_load(&mut cluster, |cluster| {
+            for _ in 0..rounds() {
+                let new = cluster.add_node();
+                let place = format!("{new}={}/{}", cluster.address(new), cluster.peer_address(new));
+                let id = new.to_string();
+                change_and_kill(cluster, &mut chance, &["add", "--learner", &place]);
+                cluster.start_node(new);
+                change_and_kill(cluster, &mut chance, &["add", &place]);
+                change_and_kill(cluster, &mut chance, &["demote", &id]);
+                change_and_kill(cluster, &mut chance, &["promote", &id]);
+                change_and_kill(cluster, &mut chance, &["remove", &id]);
+                let exit = cluster.wait_for_end(new);
+                assert!(exit.error_line().contains("was removed"), "{exit:?}");
+                until("everybody counts the same", || {
+                    let counts = |id| cluster.node(id).status("voters") == "1,2,3";
+                    (1..=3).all(counts).then_some(())
+                });
+            }
+        });
+    }
 }

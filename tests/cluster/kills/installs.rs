@@ -92,59 +92,67 @@ fn is_cut_off_at(end: End) {
     assert!(cut_off > 0, "none was killed in time");
 }
 
-#[test]
-fn a_snapshot_install_survives_a_killed_receiver() {
-    is_cut_off_at(End::Receiver);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn a_snapshot_install_survives_a_killed_sender() {
-    is_cut_off_at(End::Sender);
-}
+    #[test]
+    fn a_snapshot_install_survives_a_killed_receiver() {
+        is_cut_off_at(End::Receiver);
+    }
 
-#[test]
-fn a_snapshot_install_survives_kills_at_both_ends() {
-    is_cut_off_at(End::Both);
-}
+    #[test]
+    fn a_snapshot_install_survives_a_killed_sender() {
+        is_cut_off_at(End::Sender);
+    }
 
-/// The new node is empty, and the leader's log is already compacted.
-#[test]
-fn a_joining_node_recovers_from_a_kill_during_its_first_snapshot() {
-    let mut cluster = Cluster::start_with(1, 0, &ARGUMENTS);
-    let mut chance = SmallRng::seed_from_u64(3);
-    let mut cut_off = 0;
-    under_load(&mut cluster, |cluster| {
-        for round in 0..rounds().min(6) {
-            let staying: Vec<usize> = cluster.running().collect();
-            let last = cluster.node(cluster.leader()).status_number("last");
-            compact_log(cluster, &staying, last);
-            for id in &staying {
-                // This includes nodes that have just installed a snapshot, which take their own
-                // immediately.
-                let bytes = directory_bytes(&cluster.data(*id));
-                assert!(bytes < DISK_BYTES_MAX, "{bytes} bytes on the disk of node {id}");
+    #[test]
+    fn a_snapshot_install_survives_kills_at_both_ends() {
+        is_cut_off_at(End::Both);
+    }
+
+    /// The new node is empty, and the leader's log is already compacted.
+    #[test]
+    fn a_joining_node_recovers_from_a_kill_during_its_first_snapshot() {
+        let mut cluster = Cluster::start_with(1, 0, &ARGUMENTS);
+        let mut chance = SmallRng::seed_from_u64(3);
+        let mut cut_off = 0;
+        under_load(&mut cluster, |cluster| {
+            for round in 0..rounds().min(6) {
+                let staying: Vec<usize> = cluster.running().collect();
+                let last = cluster.node(cluster.leader()).status_number("last");
+                compact_log(cluster, &staying, last);
+                for id in &staying {
+                    // This includes nodes that have just installed a snapshot, which take their own
+                    // immediately.
+                    let bytes = directory_bytes(&cluster.data(*id));
+                    assert!(bytes < DISK_BYTES_MAX, "{bytes} bytes on the disk of node {id}");
+                }
+                // Only existing members are used, because the new node receives the member list
+                // late.
+                let servers = servers(cluster);
+                let id = cluster.add_node();
+                let place = format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id));
+                change(&servers, &["add", "--learner", &place]);
+                let part = part_of_a_snapshot(&mut chance);
+                let data = cluster.data(id);
+                let temporary = data.join("install.tmp");
+                cluster.start_node_and_kill(id, || {
+                    file_bytes(&temporary) >= part || has_snapshot(&data)
+                });
+                cut_off += u64::from(temporary.exists());
+                // The node resumes joining without any flags.
+                cluster.omit_member_flags(id);
+                cluster.start_node(id);
+                change(&servers, &["add", &place]);
+                let node = cluster.node(id);
+                assert!(node.status_number("snapshot") > 0, "it came by a snapshot");
+                assert!(node.status_number("log_from") > 1, "the log began behind it");
+                let voters: Vec<String> = (1..=round + 2).map(|id| id.to_string()).collect();
+                until("it is a voter", || {
+                    (node.status("voters") == voters.join(",")).then_some(())
+                });
             }
-            // Only existing members are used, because the new node receives the member list late.
-            let servers = servers(cluster);
-            let id = cluster.add_node();
-            let place = format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id));
-            change(&servers, &["add", "--learner", &place]);
-            let part = part_of_a_snapshot(&mut chance);
-            let data = cluster.data(id);
-            let temporary = data.join("install.tmp");
-            cluster
-                .start_node_and_kill(id, || file_bytes(&temporary) >= part || has_snapshot(&data));
-            cut_off += u64::from(temporary.exists());
-            // The node resumes joining without any flags.
-            cluster.omit_member_flags(id);
-            cluster.start_node(id);
-            change(&servers, &["add", &place]);
-            let node = cluster.node(id);
-            assert!(node.status_number("snapshot") > 0, "it came by a snapshot");
-            assert!(node.status_number("log_from") > 1, "the log began behind it");
-            let voters: Vec<String> = (1..=round + 2).map(|id| id.to_string()).collect();
-            until("it is a voter", || (node.status("voters") == voters.join(",")).then_some(()));
-        }
-    });
-    assert!(cut_off > 0, "none was killed in time");
+        });
+        assert!(cut_off > 0, "none was killed in time");
+    }
 }

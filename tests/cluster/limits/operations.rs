@@ -32,31 +32,6 @@ struct Run {
     disks: Vec<SmallDisk>,
 }
 
-#[test]
-fn a_nearly_full_store_stays_operable() {
-    operate(&[]);
-}
-
-#[test]
-fn a_nearly_full_tiered_store_stays_operable() {
-    operate(&[TIERED]);
-}
-
-#[test]
-fn a_nearly_full_store_of_0_1_4_is_upgraded() {
-    let old = disk::is_allowed().then(|| program("kvorum-0.1.4", "kvorum")).flatten();
-    let Some(old) = old else { return };
-    for flags in [&[][..], &[TIERED]] {
-        let mut run = Run::start(flags, Some(Path::new(&old)));
-        (1..=3).for_each(|id| run.restart(id));
-        until("the limit is as high", || {
-            let percent = run.disk_percent(run.cluster.leader());
-            (1..=run.percent + 2).contains(&percent).then(|| run.percent = percent)
-        });
-        run.check();
-    }
-}
-
 fn operate(flags: &[&str]) {
     if !disk::is_allowed() {
         return;
@@ -199,5 +174,38 @@ impl Run {
     fn restart(&mut self, id: usize) {
         self.cluster.terminate(id);
         self.cluster.start_node(id);
+    }
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn a_nearly_full_store_of_0_1_4_is_upgraded() {
+        let old = disk::is_allowed().then(|| program("kvorum-0.1.4", "kvorum")).flatten();
+        let Some(old) = old else { return };
+        for flags in [&[][..], &[TIERED]] {
+            let mut run = Run::start(flags, Some(Path::new(&old)));
+            (1..=3).for_each(|id| run.restart(id));
+            until("the limit is as high", || {
+                let percent = run.disk_percent(run.cluster.leader());
+                (1..=run.percent + 2).contains(&percent).then(|| run.percent = percent)
+            });
+            run.check();
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_nearly_full_store_stays_operable() {
+        operate(&[]);
+    }
+
+    #[test]
+    fn a_nearly_full_tiered_store_stays_operable() {
+        operate(&[TIERED]);
     }
 }

@@ -24,22 +24,6 @@ struct Run {
     _disks: [SmallDisk; 3],
 }
 
-#[test]
-fn deleting_nine_tenths_of_the_keys_always_brings_writes_back() {
-    let seeds = match std::env::var("KVORUM_LIMITS_SEED").map(|it| it.parse().unwrap()) {
-        _ if !disk::is_allowed() => return,
-        Ok(seed) => seed..=seed,
-        Err(_) => 1..=if is_exhaustive() { 8 } else { 1 },
-    };
-    for seed in seeds {
-        let mut run = Run::start(seed);
-        for _ in 0..3 {
-            (0..run.random.random_range(3..12)).for_each(|_| run.step());
-            run.recover();
-        }
-    }
-}
-
 fn value(key: usize, length: usize) -> String {
     (key % 10).to_string().repeat(length)
 }
@@ -118,6 +102,26 @@ impl Run {
                 let found = reply.split_once(' ').map_or("", |(_, value)| value);
                 let is_right = lengths.iter().any(|length| found == value(*key, *length));
                 assert!(is_right, "node {id} has {reply:.80} at {key}, not one of {lengths:?}");
+            }
+        }
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn deleting_nine_tenths_of_the_keys_always_brings_writes_back() {
+        let seeds = match std::env::var("KVORUM_LIMITS_SEED").map(|it| it.parse().unwrap()) {
+            _ if !disk::is_allowed() => return,
+            Ok(seed) => seed..=seed,
+            Err(_) => 1..=if is_exhaustive() { 8 } else { 1 },
+        };
+        for seed in seeds {
+            let mut run = Run::start(seed);
+            for _ in 0..3 {
+                (0..run.random.random_range(3..12)).for_each(|_| run.step());
+                run.recover();
             }
         }
     }

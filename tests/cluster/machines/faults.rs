@@ -54,94 +54,102 @@ fn drain_and_replace<T>(condition: &str, fail: impl FnOnce(&SmallDisk) -> T) {
     assert_filled(&machines);
 }
 
-#[test]
-fn a_machine_with_a_full_disk_is_drained_and_replaced() {
-    drain_and_replace("disk_too_small", SmallDisk::fill_completely);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn a_machine_with_a_stalled_disk_is_drained_and_replaced() {
-    drain_and_replace("log_disk_stalled", SmallDisk::freeze);
-}
+    #[test]
+    fn a_machine_with_a_full_disk_is_drained_and_replaced() {
+        drain_and_replace("disk_too_small", SmallDisk::fill_completely);
+    }
 
-#[test]
-fn an_old_copy_of_a_lone_voter_does_not_serve_beside_its_successor() {
-    for (group, key) in [(1, "b"), (2, "a")] {
-        let mut machines = Machines::start(3, "--groups 2 --voters 1 --quorum-timeout-ms 1000");
-        machines.client().set(key, "old").unwrap();
-        let list = machines.settle();
-        let leads = |it: &&serde_json::Value| it.as_array().unwrap().contains(&group.into());
-        let id = 1 + column(&list, "leaders").iter().position(leads).unwrap();
-        let (data, copy) = (machines.data(id), machines.data(id).with_extension("old"));
-        machines.terminate(id);
-        tool("cp", &["-a", data.to_str().unwrap(), copy.to_str().unwrap()]);
-        machines.run_machine(id, "");
-        machines.settle();
-        machines.run(&format!("machine drain {id}"));
-        machines.settle();
-        machines.client().set(key, "new").unwrap();
-        machines.kill(id);
-        fs::remove_dir_all(&data).unwrap();
-        fs::rename(copy, &data).unwrap();
+    #[test]
+    fn a_machine_with_a_stalled_disk_is_drained_and_replaced() {
+        drain_and_replace("log_disk_stalled", SmallDisk::freeze);
+    }
 
-        machines.launch(id, "");
-        let address = machines.address(id, group);
-        until("the copy is rejected or deleted", || {
-            for line in [format!("GET {key}"), format!("SET {key} lost")] {
-                let mut command = std::process::Command::new("redis-cli");
-                command.args(["-u", &format!("redis://{address}")]).args(line.split(' '));
-                let reply = command.run().stdout;
-                assert!(reply != b"old\n" && reply != b"OK\n", "group {group}: {line}");
-            }
-            let is_deleted = group == 2 && !data.join("group-2").exists();
-            (is_deleted || data.join("rejected").exists()).then_some(())
+    #[test]
+    fn an_old_copy_of_a_lone_voter_does_not_serve_beside_its_successor() {
+        for (group, key) in [(1, "b"), (2, "a")] {
+            let mut machines = Machines::start(3, "--groups 2 --voters 1 --quorum-timeout-ms 1000");
+            machines.client().set(key, "old").unwrap();
+            let list = machines.settle();
+            let leads = |it: &&serde_json::Value| it.as_array().unwrap().contains(&group.into());
+            let id = 1 + column(&list, "leaders").iter().position(leads).unwrap();
+            let (data, copy) = (machines.data(id), machines.data(id).with_extension("old"));
+            machines.terminate(id);
+            tool("cp", &["-a", data.to_str().unwrap(), copy.to_str().unwrap()]);
+            machines.run_machine(id, "");
+            machines.settle();
+            machines.run(&format!("machine drain {id}"));
+            machines.settle();
+            machines.client().set(key, "new").unwrap();
+            machines.kill(id);
+            fs::remove_dir_all(&data).unwrap();
+            fs::rename(copy, &data).unwrap();
+
+            machines.launch(id, "");
+            let address = machines.address(id, group);
+            until("the copy is rejected or deleted", || {
+                for line in [format!("GET {key}"), format!("SET {key} lost")] {
+                    let mut command = std::process::Command::new("redis-cli");
+                    command.args(["-u", &format!("redis://{address}")]).args(line.split(' '));
+                    let reply = command.run().stdout;
+                    assert!(reply != b"old\n" && reply != b"OK\n", "group {group}: {line}");
+                }
+                let is_deleted = group == 2 && !data.join("group-2").exists();
+                (is_deleted || data.join("rejected").exists()).then_some(())
+            });
+            assert_eq!(machines.client().get(key).unwrap().unwrap().value, &b"new"[..]);
+        }
+    }
+
+    #[test]
+    fn status_names_a_failed_check_of_the_machines() {
+        let mut machines = Machines::start(3, "--groups 1");
+        [2, 3].into_iter().for_each(|id| machines.kill(id));
+        let errors = until("the machine has no leader", || {
+            let errors = String::from_utf8(machines.command("status").run().stderr).unwrap();
+            errors.contains("no leader: 1 of 3 voters").then_some(errors)
         });
-        assert_eq!(machines.client().get(key).unwrap().unwrap().value, &b"new"[..]);
+        assert!(errors.contains("cannot check the machines: "), "{errors}");
     }
-}
 
-#[test]
-fn status_names_a_failed_check_of_the_machines() {
-    let mut machines = Machines::start(3, "--groups 1");
-    [2, 3].into_iter().for_each(|id| machines.kill(id));
-    let errors = until("the machine has no leader", || {
-        let errors = String::from_utf8(machines.command("status").run().stderr).unwrap();
-        errors.contains("no leader: 1 of 3 voters").then_some(errors)
-    });
-    assert!(errors.contains("cannot check the machines: "), "{errors}");
-}
-
-#[test]
-fn a_machine_that_is_too_small_does_not_join() {
-    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(64)) else { return };
-    let mut machines = Machines::start(3, "--groups 2");
-    let client = machines.client();
-    (0..40).for_each(|key| _ = client.set(key.to_string(), vec![0; 1 << 20]).unwrap());
-    machines.command(&format!("machine add {} --wait-ms 1", machines.entry(4))).run();
-    fs::create_dir(disk.path().join("data")).unwrap();
-    symlink(disk.path().join("data"), machines.data(4)).unwrap();
-    for (flags, limit) in [("--memory-max 20mb", "--memory-max is 20"), ("", "disk limit is")] {
-        machines.launch(4, flags);
-        let log = String::from_utf8(machines.take(4).output().stderr).unwrap();
-        assert!(log.contains(limit), "{log}");
+    #[test]
+    fn a_machine_that_is_too_small_does_not_join() {
+        let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(64)) else { return };
+        let mut machines = Machines::start(3, "--groups 2");
+        let client = machines.client();
+        (0..40).for_each(|key| _ = client.set(key.to_string(), vec![0; 1 << 20]).unwrap());
+        machines.command(&format!("machine add {} --wait-ms 1", machines.entry(4))).run();
+        fs::create_dir(disk.path().join("data")).unwrap();
+        symlink(disk.path().join("data"), machines.data(4)).unwrap();
+        for (flags, limit) in [("--memory-max 20mb", "--memory-max is 20"), ("", "disk limit is")] {
+            machines.launch(4, flags);
+            let log = String::from_utf8(machines.take(4).output().stderr).unwrap();
+            assert!(log.contains(limit), "{log}");
+        }
+        let list = machines.wait_for("a list", |_| true);
+        assert!(
+            column(&list, "disk_free")[0].is_u64() && column(&list, "limit")[0]["name"] == "disk"
+        );
+        client.set("key", "value").unwrap();
     }
-    let list = machines.wait_for("a list", |_| true);
-    assert!(column(&list, "disk_free")[0].is_u64() && column(&list, "limit")[0]["name"] == "disk");
-    client.set("key", "value").unwrap();
-}
 
-#[test]
-fn the_members_of_a_machine_share_its_disk() {
-    let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(300)) else { return };
-    let mut machines = Machines::prepare(1, "--groups 3 --evict lru --resident-max 48mb");
-    fs::create_dir(disk.path().join("data")).unwrap();
-    symlink(disk.path().join("data"), machines.data(1)).unwrap();
-    machines.run_machine(1, "");
-    let client = machines.client();
-    // One group takes all the space before the others get their first key.
-    for key in (0..2000).map(|it| format!("{{a}}{it}")).chain((0..5000).map(|it| it.to_string())) {
-        client.set(key, vec![0; 100_000]).unwrap();
+    #[test]
+    fn the_members_of_a_machine_share_its_disk() {
+        let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(300)) else { return };
+        let mut machines = Machines::prepare(1, "--groups 3 --evict lru --resident-max 48mb");
+        fs::create_dir(disk.path().join("data")).unwrap();
+        symlink(disk.path().join("data"), machines.data(1)).unwrap();
+        machines.run_machine(1, "");
+        let client = machines.client();
+        // One group takes all the space before the others get their first key.
+        for key in
+            (0..2000).map(|it| format!("{{a}}{it}")).chain((0..5000).map(|it| it.to_string()))
+        {
+            client.set(key, vec![0; 100_000]).unwrap();
+        }
+        let list = machines.settle();
+        assert!(list["machines"][0]["bytes"].as_u64() > Some(30 << 20), "{list}");
     }
-    let list = machines.settle();
-    assert!(list["machines"][0]["bytes"].as_u64() > Some(30 << 20), "{list}");
 }

@@ -48,85 +48,6 @@ fn invalid_settings_create_no_data() {
 }
 
 #[test]
-fn a_data_directory_keeps_its_machine_and_its_groups() {
-    let mut machines = Machines::prepare(1, "");
-    machines.run_machine(1, "--groups 3");
-    fill(&machines);
-    machines.terminate(1);
-    assert_refused(kvorum().args(machines.arguments(1, "--groups 2")), 2, "cannot be lowered");
-    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "set --groups 3");
-    fs::rename(machines.data(1), machines.data(2)).unwrap();
-    assert_refused(kvorum().args(machines.arguments(2, "--groups 3")), 2, "data of machine 1");
-    fs::rename(machines.data(2), machines.data(1)).unwrap();
-    machines.run_machine(1, "--groups 3");
-    assert_filled(&machines);
-}
-
-#[test]
-fn a_first_machine_that_has_lost_its_root_founds_no_second_store() {
-    let mut machines = Machines::start(1, "--groups 2");
-    machines.launch(2, "");
-    machines.run(&format!("machine add {}", machines.entry(2)));
-    machines.kill(1);
-    fs::rename(machines.data(1), machines.data(3)).unwrap();
-    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "expects this machine");
-
-    fs::create_dir(machines.data(1)).unwrap();
-    fs::rename(machines.data(3).join("group-2"), machines.data(1).join("group-2")).unwrap();
-    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "but not that of group 1");
-}
-
-#[test]
-fn no_group_is_created_until_the_first_machines_agree() {
-    let mut machines = Machines::prepare(3, "");
-    for (id, groups) in [(1, 2), (2, 2), (3, 4)] {
-        machines.launch(id, &format!("--groups {groups}"));
-    }
-    machines.process(3).stderr.wait_for("(2 on machines 1, 2; 4 on machine 3)");
-    assert_refused(&mut machines.command("machine drain 1"), 2, "--groups differs");
-    machines.terminate(3);
-    machines.launch(3, "--groups 2");
-    assert_eq!(counts(&machines.settle(), "voters"), [2, 2, 2]);
-}
-
-#[test]
-fn a_mistyped_memory_limit_does_not_reach_the_other_machines() {
-    let mut machines = Machines::start(2, "--groups 2 --evict lru --memory-max 1gb");
-    fill(&machines);
-    machines.set_flags("--groups 2 --evict lru");
-    machines.command(&format!("machine add {} --wait-ms 1", machines.entry(3))).run();
-    assert_refused(kvorum().args(machines.arguments(3, "--memory-max 1kb")), 2, "also limit");
-    machines.terminate(2);
-    assert_refused(kvorum().args(machines.arguments(2, "--memory-max 1kb")), 2, "also limit");
-    machines.run_machine(2, "--memory-max 256mb");
-    assert_filled(&machines);
-}
-
-#[test]
-fn a_machine_that_is_needed_stays() {
-    let mut machines = Machines::start(3, "--groups 2");
-    let reused = machines.entry(3).replacen('3', "4", 1);
-    let alias = reused.replace(':', "]:").replace("127.", "[::ffff:127.");
-    for (line, cause) in [
-        ("machine remove 3", "--voters is 3, but only 2"),
-        ("machine remove 9", "the store has no machine 9"),
-        ("machine replace 3", "machine 3 is running with data"),
-        (&format!("machine add {reused}"), "is the address of machine 3"),
-        (&format!("machine add {alias} --dry-run"), "overlap those of machine 3"),
-        (&format!("machine add {} --zone a,b --dry-run", machines.entry(4)), "spaces and commas"),
-    ] {
-        assert_refused(&mut machines.command(line), 2, cause);
-    }
-    machines.run("machine drain 1");
-    assert_refused(&mut machines.command("machine drain 2"), 2, "resume those that are drained");
-    machines.run("machine resume 1");
-    machines.kill(3);
-    assert_eq!(column(&machines.settle(), "can_stop"), [false, false, true]);
-    assert_refused(&mut machines.command("machine drain 1"), 2, "needed for a majority");
-    assert_eq!(column(&machines.settle(), "state"), ["active"; 3]);
-}
-
-#[test]
 fn peer_tls_keeps_the_password_of_the_machines_encrypted() {
     let certificates = Certificates::new();
     let mut machines = Machines::prepare(2, "--groups 1 --peer-tls required");
@@ -143,21 +64,6 @@ fn peer_tls_keeps_the_password_of_the_machines_encrypted() {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.read_exact(&mut head).unwrap();
         assert_eq!(head, [0x16, 3], "expected a TLS handshake");
-    }
-}
-
-#[test]
-fn a_single_machine_works_with_a_certificate_that_it_cannot_verify() {
-    let (own, other) = (Certificates::new(), Certificates::new());
-    // This certificate does not name 127.0.0.1 either.
-    own.expire_node();
-    let trusting = |it: &Certificates| format!("--tls-ca-cert-file {}", it.word("ca.crt"));
-    for authority in [String::new(), trusting(&own), trusting(&other)] {
-        let mut machines = Machines::prepare(1, "--groups 2");
-        machines.flags.extend(own.flags("node").into_iter().take(4));
-        machines.run_machine(1, &authority);
-        assert_divided(&machines, 2);
-        fill(&machines);
     }
 }
 
@@ -184,4 +90,109 @@ fn a_single_machine_may_listen_on_a_host_name() {
     let listen = places.address(1, 1).replace("127.0.0.1", "localhost");
     let flags = ["--groups", "2", "--listen", listen.as_str(), "--data"];
     Process::start(kvorum().args(flags).arg(places.data(1))).stdout.wait_for("kvorum ready");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_data_directory_keeps_its_machine_and_its_groups() {
+        let mut machines = Machines::prepare(1, "");
+        machines.run_machine(1, "--groups 3");
+        fill(&machines);
+        machines.terminate(1);
+        assert_refused(kvorum().args(machines.arguments(1, "--groups 2")), 2, "cannot be lowered");
+        assert_refused(kvorum().args(machines.arguments(1, "")), 2, "set --groups 3");
+        fs::rename(machines.data(1), machines.data(2)).unwrap();
+        assert_refused(kvorum().args(machines.arguments(2, "--groups 3")), 2, "data of machine 1");
+        fs::rename(machines.data(2), machines.data(1)).unwrap();
+        machines.run_machine(1, "--groups 3");
+        assert_filled(&machines);
+    }
+
+    #[test]
+    fn a_first_machine_that_has_lost_its_root_founds_no_second_store() {
+        let mut machines = Machines::start(1, "--groups 2");
+        machines.launch(2, "");
+        machines.run(&format!("machine add {}", machines.entry(2)));
+        machines.kill(1);
+        fs::rename(machines.data(1), machines.data(3)).unwrap();
+        assert_refused(kvorum().args(machines.arguments(1, "")), 2, "expects this machine");
+
+        fs::create_dir(machines.data(1)).unwrap();
+        fs::rename(machines.data(3).join("group-2"), machines.data(1).join("group-2")).unwrap();
+        assert_refused(kvorum().args(machines.arguments(1, "")), 2, "but not that of group 1");
+    }
+
+    #[test]
+    fn no_group_is_created_until_the_first_machines_agree() {
+        let mut machines = Machines::prepare(3, "");
+        for (id, groups) in [(1, 2), (2, 2), (3, 4)] {
+            machines.launch(id, &format!("--groups {groups}"));
+        }
+        machines.process(3).stderr.wait_for("(2 on machines 1, 2; 4 on machine 3)");
+        assert_refused(&mut machines.command("machine drain 1"), 2, "--groups differs");
+        machines.terminate(3);
+        machines.launch(3, "--groups 2");
+        assert_eq!(counts(&machines.settle(), "voters"), [2, 2, 2]);
+    }
+
+    #[test]
+    fn a_mistyped_memory_limit_does_not_reach_the_other_machines() {
+        let mut machines = Machines::start(2, "--groups 2 --evict lru --memory-max 1gb");
+        fill(&machines);
+        machines.set_flags("--groups 2 --evict lru");
+        machines.command(&format!("machine add {} --wait-ms 1", machines.entry(3))).run();
+        assert_refused(kvorum().args(machines.arguments(3, "--memory-max 1kb")), 2, "also limit");
+        machines.terminate(2);
+        assert_refused(kvorum().args(machines.arguments(2, "--memory-max 1kb")), 2, "also limit");
+        machines.run_machine(2, "--memory-max 256mb");
+        assert_filled(&machines);
+    }
+
+    #[test]
+    fn a_machine_that_is_needed_stays() {
+        let mut machines = Machines::start(3, "--groups 2");
+        let reused = machines.entry(3).replacen('3', "4", 1);
+        let alias = reused.replace(':', "]:").replace("127.", "[::ffff:127.");
+        for (line, cause) in [
+            ("machine remove 3", "--voters is 3, but only 2"),
+            ("machine remove 9", "the store has no machine 9"),
+            ("machine replace 3", "machine 3 is running with data"),
+            (&format!("machine add {reused}"), "is the address of machine 3"),
+            (&format!("machine add {alias} --dry-run"), "overlap those of machine 3"),
+            (
+                &format!("machine add {} --zone a,b --dry-run", machines.entry(4)),
+                "spaces and commas",
+            ),
+        ] {
+            assert_refused(&mut machines.command(line), 2, cause);
+        }
+        machines.run("machine drain 1");
+        assert_refused(
+            &mut machines.command("machine drain 2"),
+            2,
+            "resume those that are drained",
+        );
+        machines.run("machine resume 1");
+        machines.kill(3);
+        assert_eq!(column(&machines.settle(), "can_stop"), [false, false, true]);
+        assert_refused(&mut machines.command("machine drain 1"), 2, "needed for a majority");
+        assert_eq!(column(&machines.settle(), "state"), ["active"; 3]);
+    }
+
+    #[test]
+    fn a_single_machine_works_with_a_certificate_that_it_cannot_verify() {
+        let (own, other) = (Certificates::new(), Certificates::new());
+        // This certificate does not name 127.0.0.1 either.
+        own.expire_node();
+        let trusting = |it: &Certificates| format!("--tls-ca-cert-file {}", it.word("ca.crt"));
+        for authority in [String::new(), trusting(&own), trusting(&other)] {
+            let mut machines = Machines::prepare(1, "--groups 2");
+            machines.flags.extend(own.flags("node").into_iter().take(4));
+            machines.run_machine(1, &authority);
+            assert_divided(&machines, 2);
+            fill(&machines);
+        }
+    }
 }

@@ -61,100 +61,107 @@ fn assert_starts(machines: &mut Machines, count: usize, groups: u64, voters: usi
     assert_filled(machines);
 }
 
-#[test]
-fn machines_are_restored_from_a_backup_and_from_survivors() {
-    let mut machines = Machines::start(3, "--groups=3 --voters=2");
-    fill(&machines);
-    assert_fails(machines.command(&format!("member add {}", machines.entry(4))), "machine add 4=");
-    succeeds(&mut tool(&machines, "backup first.kv"));
-    for id in 1..=3 {
-        retire(&mut machines, id, format!("first-{id}"));
-    }
-    assert_fails(restore(&machines, 1, "first.kv --groups 2"), "set --groups 3");
-    assert_fails(restore(&machines, 1, "first.kv --group 2"), "with all its groups");
-    assert_fails(restore(&machines, 4, "first.kv"), "not in the member list");
-    assert!(!machines.data(1).exists());
-    // A group may have a disk of its own.
-    fs::create_dir_all(machines.data(1).join("group-2/lost+found")).unwrap();
-    (1..=3).for_each(|id| _ = succeeds(&mut restore(&machines, id, "first.kv")));
-    assert_fails(restore(&machines, 1, "first.kv"), "not empty");
-    assert_fails(tool(&machines, "restore machine-1 --data new"), "with the groups 1, 2, 3");
-    assert_fails(tool(&machines, "restore machine-2 --data new --groups 3"), "has group 3");
-    assert_starts(&mut machines, 3, 3, 2);
+mod slow {
+    use super::*;
 
-    succeeds(&mut tool(&machines, "backup second.kv"));
-    let later = || (0..KEYS).map(|at| format!("later:{at}"));
-    let client = machines.client();
-    later().for_each(|key| _ = client.set(key, "").unwrap());
-    for id in 1..=3 {
-        retire(&mut machines, id, format!("second-{id}"));
-    }
-    assert_fails(restore(&machines, 1, "second-2 first.kv"), "does not fit");
-    machines.change_addresses();
-    for id in 1..=3 {
-        succeeds(&mut restore(&machines, id, "second-2 second-3 second.kv"));
-    }
-    assert_starts(&mut machines, 3, 3, 2);
-    let client = machines.client();
-    assert!(later().all(|key| client.get(key).unwrap().is_some()));
-}
+    #[test]
+    fn machines_are_restored_from_a_backup_and_from_survivors() {
+        let mut machines = Machines::start(3, "--groups=3 --voters=2");
+        fill(&machines);
+        assert_fails(
+            machines.command(&format!("member add {}", machines.entry(4))),
+            "machine add 4=",
+        );
+        succeeds(&mut tool(&machines, "backup first.kv"));
+        for id in 1..=3 {
+            retire(&mut machines, id, format!("first-{id}"));
+        }
+        assert_fails(restore(&machines, 1, "first.kv --groups 2"), "set --groups 3");
+        assert_fails(restore(&machines, 1, "first.kv --group 2"), "with all its groups");
+        assert_fails(restore(&machines, 4, "first.kv"), "not in the member list");
+        assert!(!machines.data(1).exists());
+        // A group may have a disk of its own.
+        fs::create_dir_all(machines.data(1).join("group-2/lost+found")).unwrap();
+        (1..=3).for_each(|id| _ = succeeds(&mut restore(&machines, id, "first.kv")));
+        assert_fails(restore(&machines, 1, "first.kv"), "not empty");
+        assert_fails(tool(&machines, "restore machine-1 --data new"), "with the groups 1, 2, 3");
+        assert_fails(tool(&machines, "restore machine-2 --data new --groups 3"), "has group 3");
+        assert_starts(&mut machines, 3, 3, 2);
 
-#[test]
-fn an_unsharded_backup_is_divided_and_one_archive_restores_all_groups() {
-    let mut machines = Machines::prepare(1, "");
-    machines.run_machine(1, "");
-    fill(&machines);
-    succeeds(&mut tool(&machines, "backup plain.kv"));
-    retire(&mut machines, 1, "plain");
-    let archive = machines.data(1).with_file_name("archive");
-    machines.set_flags(&format!("--groups=2 --archive-dir={}", archive.display()));
-    succeeds(&mut restore(&machines, 1, "plain.kv"));
-    assert_starts(&mut machines, 1, 2, 1);
-
-    for group in 1..=2 {
-        ask(&mut Resp::connect(&machines.address(1, group)), "FLUSHALL");
+        succeeds(&mut tool(&machines, "backup second.kv"));
+        let later = || (0..KEYS).map(|at| format!("later:{at}"));
+        let client = machines.client();
+        later().for_each(|key| _ = client.set(key, "").unwrap());
+        for id in 1..=3 {
+            retire(&mut machines, id, format!("second-{id}"));
+        }
+        assert_fails(restore(&machines, 1, "second-2 first.kv"), "does not fit");
+        machines.change_addresses();
+        for id in 1..=3 {
+            succeeds(&mut restore(&machines, id, "second-2 second-3 second.kv"));
+        }
+        assert_starts(&mut machines, 3, 3, 2);
+        let client = machines.client();
+        assert!(later().all(|key| client.get(key).unwrap().is_some()));
     }
-    let time = until("both commands are archived", || {
-        let found = tool(&machines, "wal find archive --command FLUSHALL --json").run().stdout;
-        let found = serde_json::Deserializer::from_slice(&found).into_iter::<Json>().flatten();
-        let times = Vec::from_iter(found.map(|it| it["to_time"].as_str().unwrap().to_owned()));
-        times.iter().min().filter(|_| times.len() == 2).cloned()
-    });
-    succeeds(&mut tool(&machines, &format!("recover archive --to-time {time}")));
-    assert_filled(&machines);
-    retire(&mut machines, 1, "old");
-    for line in ["wal verify old", "wal ranges old", "repair --data old"] {
-        assert_eq!(succeeds(&mut tool(&machines, line)).lines().count(), 2, "{line}");
+
+    #[test]
+    fn an_unsharded_backup_is_divided_and_one_archive_restores_all_groups() {
+        let mut machines = Machines::prepare(1, "");
+        machines.run_machine(1, "");
+        fill(&machines);
+        succeeds(&mut tool(&machines, "backup plain.kv"));
+        retire(&mut machines, 1, "plain");
+        let archive = machines.data(1).with_file_name("archive");
+        machines.set_flags(&format!("--groups=2 --archive-dir={}", archive.display()));
+        succeeds(&mut restore(&machines, 1, "plain.kv"));
+        assert_starts(&mut machines, 1, 2, 1);
+
+        for group in 1..=2 {
+            ask(&mut Resp::connect(&machines.address(1, group)), "FLUSHALL");
+        }
+        let time = until("both commands are archived", || {
+            let found = tool(&machines, "wal find archive --command FLUSHALL --json").run().stdout;
+            let found = serde_json::Deserializer::from_slice(&found).into_iter::<Json>().flatten();
+            let times = Vec::from_iter(found.map(|it| it["to_time"].as_str().unwrap().to_owned()));
+            times.iter().min().filter(|_| times.len() == 2).cloned()
+        });
+        succeeds(&mut tool(&machines, &format!("recover archive --to-time {time}")));
+        assert_filled(&machines);
+        retire(&mut machines, 1, "old");
+        for line in ["wal verify old", "wal ranges old", "repair --data old"] {
+            assert_eq!(succeeds(&mut tool(&machines, line)).lines().count(), 2, "{line}");
+        }
+        machines.set_flags("--groups=3");
+        assert_fails(restore(&machines, 1, &format!("old/group-2 --to-time {time}")), "of group 1");
+        succeeds(&mut restore(&machines, 1, &format!("archive --to-time {time}")));
+
+        let own = machines.data(1).join("machine");
+        let serve = format!("--data machine-1 --listen {}", machines.address(1, 1));
+        assert_fails(tool(&machines, &serve), "directory of a machine");
+        fs::write(own.join("restoring"), "").unwrap();
+        assert_fails(tool(&machines, &format!("{serve} --groups 3")), "has not finished");
+        fs::remove_file(own.join("restoring")).unwrap();
+        fs::remove_file(own.join("state")).unwrap();
+        assert_starts(&mut machines, 1, 3, 1);
     }
-    machines.set_flags("--groups=3");
-    assert_fails(restore(&machines, 1, &format!("old/group-2 --to-time {time}")), "of group 1");
-    succeeds(&mut restore(&machines, 1, &format!("archive --to-time {time}")));
 
-    let own = machines.data(1).join("machine");
-    let serve = format!("--data machine-1 --listen {}", machines.address(1, 1));
-    assert_fails(tool(&machines, &serve), "directory of a machine");
-    fs::write(own.join("restoring"), "").unwrap();
-    assert_fails(tool(&machines, &format!("{serve} --groups 3")), "has not finished");
-    fs::remove_file(own.join("restoring")).unwrap();
-    fs::remove_file(own.join("state")).unwrap();
-    assert_starts(&mut machines, 1, 3, 1);
-}
-
-#[test]
-fn a_group_without_a_majority_is_abandoned_while_a_machine_runs_its_last_member() {
-    let mut machines = Machines::start(2, "--groups=2");
-    fill(&machines);
-    succeeds(&mut tool(&machines, "backup store.kv"));
-    let abandon = "shard abandon 2 --refill store.kv --yes";
-    assert_fails(tool(&machines, abandon), "group 2 responds");
-    machines.terminate(2);
-    fs::remove_dir_all(machines.data(2).join("group-2")).unwrap();
-    machines.run_machine(2, "");
-    until("the group has no leader", || {
-        tool(&machines, &format!("{abandon} --dry-run")).run().status.success().then_some(())
-    });
-    succeeds(&mut tool(&machines, abandon));
-    machines.process(1).stderr.wait_for("group 2 has left the store");
-    assert!(machines.data(1).join("group-2/identity").exists());
-    assert_filled(&machines);
+    #[test]
+    fn a_group_without_a_majority_is_abandoned_while_a_machine_runs_its_last_member() {
+        let mut machines = Machines::start(2, "--groups=2");
+        fill(&machines);
+        succeeds(&mut tool(&machines, "backup store.kv"));
+        let abandon = "shard abandon 2 --refill store.kv --yes";
+        assert_fails(tool(&machines, abandon), "group 2 responds");
+        machines.terminate(2);
+        fs::remove_dir_all(machines.data(2).join("group-2")).unwrap();
+        machines.run_machine(2, "");
+        until("the group has no leader", || {
+            tool(&machines, &format!("{abandon} --dry-run")).run().status.success().then_some(())
+        });
+        succeeds(&mut tool(&machines, abandon));
+        machines.process(1).stderr.wait_for("group 2 has left the store");
+        assert!(machines.data(1).join("group-2/identity").exists());
+        assert_filled(&machines);
+    }
 }

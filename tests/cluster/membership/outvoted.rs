@@ -47,48 +47,52 @@ fn pass_a_checkpoint(mut leader: Text) {
     }
 }
 
-#[test]
-fn a_diverged_node_stops_and_is_replaced_under_load() {
-    let mut cluster = Cluster::start_with(3, 0, &CALM);
-    let leader = cluster.leader();
-    let differs = cluster.followers()[0];
-    assert_eq!(cluster.text(leader).ask("SET truth 1"), "OK");
-    cluster.wait_until_applied(&[differs]);
-    assert!(cluster.text(differs).ask("SNAPSHOT").starts_with("SNAPSHOT"), "it is taken");
-    cluster.kill(differs);
-    change_snapshot(&cluster.data(differs), b"truth", b"2");
-    under_load(&mut cluster, |cluster| {
-        cluster.start_node(differs);
-        let mut reader = cluster.text(differs);
-        assert_eq!(reader.ask("QUORUM r=1"), "OK");
-        assert_eq!(reader.ask("GET truth"), "VALUE 2", "it does differ");
-        pass_a_checkpoint(cluster.text(cluster.leader()));
-        let exit = cluster.wait_for_end(differs);
-        assert_eq!(exit.code, Some(1), "{exit:?}");
-        let words = exit.error_line();
-        assert!(words.contains("differs from that of the majority"), "{words}");
-        let way = format!("kvorum member remove {differs}, then kvorum member add");
-        assert!(words.contains(&way), "{words}");
-        let directory = cluster.data(differs).display().to_string();
-        assert!(words.contains(&directory), "{words}");
-        // An automatic restart fails too.
-        let again = cluster.start_and_fail(differs);
-        assert_eq!((again.code, again.error_line()), (Some(1), words));
+mod long {
+    use super::*;
 
-        change(cluster, &["remove", &differs.to_string()]);
-        let id = grow(cluster);
-        assert_eq!(id, 4, "a new one");
-        let mut voters: Vec<usize> = cluster.running().collect();
-        voters.sort_unstable();
-        let voters: Vec<String> = voters.iter().map(usize::to_string).collect();
-        wait_for_voters(cluster, &voters.join(","));
-    });
-    assert_works(&cluster);
-    for id in cluster.running() {
-        assert_eq!(cluster.text(id).ask("GET truth"), "VALUE 1", "node {id}");
+    #[test]
+    fn a_diverged_node_stops_and_is_replaced_under_load() {
+        let mut cluster = Cluster::start_with(3, 0, &CALM);
+        let leader = cluster.leader();
+        let differs = cluster.followers()[0];
+        assert_eq!(cluster.text(leader).ask("SET truth 1"), "OK");
+        cluster.wait_until_applied(&[differs]);
+        assert!(cluster.text(differs).ask("SNAPSHOT").starts_with("SNAPSHOT"), "it is taken");
+        cluster.kill(differs);
+        change_snapshot(&cluster.data(differs), b"truth", b"2");
+        under_load(&mut cluster, |cluster| {
+            cluster.start_node(differs);
+            let mut reader = cluster.text(differs);
+            assert_eq!(reader.ask("QUORUM r=1"), "OK");
+            assert_eq!(reader.ask("GET truth"), "VALUE 2", "it does differ");
+            pass_a_checkpoint(cluster.text(cluster.leader()));
+            let exit = cluster.wait_for_end(differs);
+            assert_eq!(exit.code, Some(1), "{exit:?}");
+            let words = exit.error_line();
+            assert!(words.contains("differs from that of the majority"), "{words}");
+            let way = format!("kvorum member remove {differs}, then kvorum member add");
+            assert!(words.contains(&way), "{words}");
+            let directory = cluster.data(differs).display().to_string();
+            assert!(words.contains(&directory), "{words}");
+            // An automatic restart fails too.
+            let again = cluster.start_and_fail(differs);
+            assert_eq!((again.code, again.error_line()), (Some(1), words));
+
+            change(cluster, &["remove", &differs.to_string()]);
+            let id = grow(cluster);
+            assert_eq!(id, 4, "a new one");
+            let mut voters: Vec<usize> = cluster.running().collect();
+            voters.sort_unstable();
+            let voters: Vec<String> = voters.iter().map(usize::to_string).collect();
+            wait_for_voters(cluster, &voters.join(","));
+        });
+        assert_works(&cluster);
+        for id in cluster.running() {
+            assert_eq!(cluster.text(id).ask("GET truth"), "VALUE 1", "node {id}");
+        }
+        // The remaining nodes pass the next comparison.
+        pass_a_checkpoint(cluster.text(cluster.leader()));
+        cluster.wait_until_applied(&cluster.running().collect::<Vec<_>>());
+        assert_works(&cluster);
     }
-    // The remaining nodes pass the next comparison.
-    pass_a_checkpoint(cluster.text(cluster.leader()));
-    cluster.wait_until_applied(&cluster.running().collect::<Vec<_>>());
-    assert_works(&cluster);
 }

@@ -77,59 +77,6 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
     assert_works(&cluster);
 }
 
-#[test]
-fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
-    // The length of the new leader's log, relative to the lost one.
-    for (difference, is_compacted) in [(-5, false), (0, false), (5, false), (5, true)] {
-        let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min=1mb"]);
-        assert_works(&cluster);
-        let set_until = |cluster: &Cluster, index, value| {
-            let leader = cluster.node(cluster.leader());
-            while leader.status_number("last") < index {
-                ask(&mut Resp::connect(leader.address()), &format!("SET k {value}"));
-            }
-        };
-        cluster.wait_until_applied(&[1, 2, 3]);
-        (1..=3).for_each(|id| cluster.kill(id));
-        let copy = copy_of(&cluster, 3);
-        [1, 3].into_iter().for_each(|id| cluster.start_node(id));
-        set_until(&cluster, 100, "lost");
-        cluster.wait_until_applied(&[1, 3]);
-        let former_term = cluster.node(1).status_number("term");
-        cluster.kill(3);
-        cluster.terminate(1);
-
-        bring_back(&cluster, 3, &copy);
-        [2, 3].into_iter().for_each(|id| cluster.start_node(id));
-        while cluster.node(cluster.leader()).status_number("term") <= former_term {
-            let leader = cluster.leader();
-            cluster.kill(leader);
-            cluster.start_node(leader);
-        }
-        set_until(&cluster, 100_u64.saturating_add_signed(difference), "later");
-        let (leader, large) = (cluster.node(cluster.leader()), "x".repeat(1 << 20));
-        if is_compacted {
-            // This exceeds the log that the leader keeps in memory.
-            let mut client = Resp::connect(leader.address());
-            (0..40).for_each(|_| _ = client.ask(&["SET", "large", &large]));
-            until("the log is compacted", || {
-                (leader.status_number("log_from") > 110).then_some(())
-            });
-        }
-        // Node 3 would otherwise be rejected, if node 1 has had the time to record its progress.
-        fs::remove_file(cluster.data(1).join("peers")).unwrap();
-        for _ in 0..2 {
-            let exit = cluster.start_and_fail(1);
-            assert!(exit.error_line().contains("lacks writes that this node"), "{exit:?}");
-        }
-        assert_works(&cluster);
-        let restored = tempfile::tempdir().unwrap();
-        succeeds(kvorum().args(["restore", "--data"]).args([restored.path(), &cluster.data(1)]));
-        let server = Server::start_in(restored.path(), &[]);
-        assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$4 lost");
-    }
-}
-
 /// Copies the directory of node `id`. A running node may rename its next segment meanwhile.
 fn copy_of(cluster: &Cluster, id: usize) -> PathBuf {
     let copy = cluster.data(id).with_extension("old");
@@ -145,34 +92,6 @@ fn copy_of(cluster: &Cluster, id: usize) -> PathBuf {
 fn bring_back(cluster: &Cluster, id: usize, copy: &Path) {
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(copy, cluster.data(id)).unwrap();
-}
-
-/// Only writes follow the copy, so its term does not reveal that it is outdated.
-#[test]
-fn a_voter_with_an_old_directory_of_the_same_term_stops_before_it_counts() {
-    for stop in [Cluster::kill, |cluster: &mut Cluster, id| _ = cluster.terminate(id)] {
-        // A busy machine must not cause an election.
-        let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
-        assert_works(&cluster);
-        let (leader, id) = (cluster.leader(), cluster.followers()[0]);
-        let term = cluster.node(leader).status_number("term");
-        cluster.wait_until_applied(&[id]);
-        let copy = copy_of(&cluster, id);
-        let mut client = cluster.text(leader);
-        assert_eq!(client.ask("QUORUM w=all"), "OK");
-        assert_eq!(client.ask("SET forgotten by-one"), "OK");
-        stop(&mut cluster, id);
-        bring_back(&cluster, id, &copy);
-        let exit = cluster.start_and_fail(id);
-        assert_forgot(&cluster, id, &exit);
-        assert_eq!(cluster.text(leader).ask("GET forgotten"), "VALUE by-one");
-        assert_works(&cluster);
-        assert_eq!(
-            cluster.node(leader).status_number("term"),
-            term,
-            "a new term would reveal the old copy"
-        );
-    }
 }
 
 #[test]
@@ -291,36 +210,6 @@ fn a_leader_with_an_old_directory_of_its_own_term_stops_before_it_counts() {
     assert_works(&cluster);
 }
 
-/// A crash, a truncation or a longer log in the same term must not cause a rejection.
-#[test]
-fn a_voter_that_crashes_under_load_can_rejoin() {
-    let mut cluster = Cluster::start(3);
-    for round in 0..6 {
-        let leader = cluster.leader();
-        let mut client = cluster.text(leader);
-        for write in 0..200 {
-            client.send(&format!("SET k{write} {round}"));
-        }
-        let id = if round % 2 == 0 { leader } else { cluster.followers()[0] };
-        cluster.kill(id);
-        cluster.start_node(id);
-        assert_works(&cluster);
-    }
-    cluster.wait_until_applied(&[1, 2, 3]);
-}
-
-#[test]
-fn a_voter_that_crashes_repeatedly_can_rejoin() {
-    let mut cluster = Cluster::start(3);
-    for round in 0..6 {
-        let id = if round % 2 == 0 { cluster.leader() } else { cluster.followers()[0] };
-        cluster.kill(id);
-        cluster.start_node(id);
-        assert_works(&cluster);
-    }
-    cluster.wait_until_applied(&[1, 2, 3]);
-}
-
 #[test]
 fn a_learner_can_rejoin_with_an_empty_directory() {
     let mut cluster = Cluster::start_with(1, 1, &[]);
@@ -333,4 +222,122 @@ fn a_learner_can_rejoin_with_an_empty_directory() {
     let mut client = cluster.text(2);
     assert_eq!(client.ask("QUORUM r=1"), "OK");
     assert_eq!(client.ask("GET still"), "VALUE works");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
+        // The length of the new leader's log, relative to the lost one.
+        for (difference, is_compacted) in [(-5, false), (0, false), (5, false), (5, true)] {
+            let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min=1mb"]);
+            assert_works(&cluster);
+            let set_until = |cluster: &Cluster, index, value| {
+                let leader = cluster.node(cluster.leader());
+                while leader.status_number("last") < index {
+                    ask(&mut Resp::connect(leader.address()), &format!("SET k {value}"));
+                }
+            };
+            cluster.wait_until_applied(&[1, 2, 3]);
+            (1..=3).for_each(|id| cluster.kill(id));
+            let copy = copy_of(&cluster, 3);
+            [1, 3].into_iter().for_each(|id| cluster.start_node(id));
+            set_until(&cluster, 100, "lost");
+            cluster.wait_until_applied(&[1, 3]);
+            let former_term = cluster.node(1).status_number("term");
+            cluster.kill(3);
+            cluster.terminate(1);
+
+            bring_back(&cluster, 3, &copy);
+            [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+            while cluster.node(cluster.leader()).status_number("term") <= former_term {
+                let leader = cluster.leader();
+                cluster.kill(leader);
+                cluster.start_node(leader);
+            }
+            set_until(&cluster, 100_u64.saturating_add_signed(difference), "later");
+            let (leader, large) = (cluster.node(cluster.leader()), "x".repeat(1 << 20));
+            if is_compacted {
+                // This exceeds the log that the leader keeps in memory.
+                let mut client = Resp::connect(leader.address());
+                (0..40).for_each(|_| _ = client.ask(&["SET", "large", &large]));
+                until("the log is compacted", || {
+                    (leader.status_number("log_from") > 110).then_some(())
+                });
+            }
+            // Node 3 would otherwise be rejected, if node 1 has had the time to record its
+            // progress.
+            fs::remove_file(cluster.data(1).join("peers")).unwrap();
+            for _ in 0..2 {
+                let exit = cluster.start_and_fail(1);
+                assert!(exit.error_line().contains("lacks writes that this node"), "{exit:?}");
+            }
+            assert_works(&cluster);
+            let restored = tempfile::tempdir().unwrap();
+            succeeds(
+                kvorum().args(["restore", "--data"]).args([restored.path(), &cluster.data(1)]),
+            );
+            let server = Server::start_in(restored.path(), &[]);
+            assert_eq!(ask(&mut Resp::connect(server.address()), "GET k"), "$4 lost");
+        }
+    }
+
+    /// Only writes follow the copy, so its term does not reveal that it is outdated.
+    #[test]
+    fn a_voter_with_an_old_directory_of_the_same_term_stops_before_it_counts() {
+        for stop in [Cluster::kill, |cluster: &mut Cluster, id| _ = cluster.terminate(id)] {
+            // A busy machine must not cause an election.
+            let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
+            assert_works(&cluster);
+            let (leader, id) = (cluster.leader(), cluster.followers()[0]);
+            let term = cluster.node(leader).status_number("term");
+            cluster.wait_until_applied(&[id]);
+            let copy = copy_of(&cluster, id);
+            let mut client = cluster.text(leader);
+            assert_eq!(client.ask("QUORUM w=all"), "OK");
+            assert_eq!(client.ask("SET forgotten by-one"), "OK");
+            stop(&mut cluster, id);
+            bring_back(&cluster, id, &copy);
+            let exit = cluster.start_and_fail(id);
+            assert_forgot(&cluster, id, &exit);
+            assert_eq!(cluster.text(leader).ask("GET forgotten"), "VALUE by-one");
+            assert_works(&cluster);
+            assert_eq!(
+                cluster.node(leader).status_number("term"),
+                term,
+                "a new term would reveal the old copy"
+            );
+        }
+    }
+
+    /// A crash, a truncation or a longer log in the same term must not cause a rejection.
+    #[test]
+    fn a_voter_that_crashes_under_load_can_rejoin() {
+        let mut cluster = Cluster::start(3);
+        for round in 0..6 {
+            let leader = cluster.leader();
+            let mut client = cluster.text(leader);
+            for write in 0..200 {
+                client.send(&format!("SET k{write} {round}"));
+            }
+            let id = if round % 2 == 0 { leader } else { cluster.followers()[0] };
+            cluster.kill(id);
+            cluster.start_node(id);
+            assert_works(&cluster);
+        }
+        cluster.wait_until_applied(&[1, 2, 3]);
+    }
+
+    #[test]
+    fn a_voter_that_crashes_repeatedly_can_rejoin() {
+        let mut cluster = Cluster::start(3);
+        for round in 0..6 {
+            let id = if round % 2 == 0 { cluster.leader() } else { cluster.followers()[0] };
+            cluster.kill(id);
+            cluster.start_node(id);
+            assert_works(&cluster);
+        }
+        cluster.wait_until_applied(&[1, 2, 3]);
+    }
 }

@@ -16,23 +16,6 @@ fn assert_other_cluster(cluster: &Cluster, exit: &Exit) {
 }
 
 #[test]
-fn a_directory_of_another_cluster_is_refused() {
-    let mut one = Cluster::start(3);
-    let mut other = Cluster::prepare(3, 0, &[]);
-    (1..=3).for_each(|id| drop(one.terminate(id)));
-    other.keep_data_in(1, one.data(1));
-    // The addresses differ from those in the log, which looks like a move until a peer replies.
-    other.start_node(2);
-    other.start_node(3);
-    let exit = other.start_and_fail(1);
-    assert_other_cluster(&other, &exit);
-    // The directory is unchanged.
-    (1..=3).for_each(|id| one.start_node(id));
-    one.leader();
-    one.wait_until_applied(&[1, 2, 3]);
-}
-
-#[test]
 fn a_directory_of_a_lone_node_does_not_join_a_cluster() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
     let mut lone = Server::start_in(&cluster.data(1), &[]);
@@ -78,4 +61,25 @@ fn a_full_disk_does_not_prevent_peer_connections() {
     // The quorum now needs both node 1 and node 3.
     cluster.kill(2);
     cluster.leader();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_directory_of_another_cluster_is_refused() {
+        let mut one = Cluster::start(3);
+        let mut other = Cluster::prepare(3, 0, &[]);
+        (1..=3).for_each(|id| drop(one.terminate(id)));
+        other.keep_data_in(1, one.data(1));
+        // The addresses differ from those in the log, which looks like a move until a peer replies.
+        other.start_node(2);
+        other.start_node(3);
+        let exit = other.start_and_fail(1);
+        assert_other_cluster(&other, &exit);
+        // The directory is unchanged.
+        (1..=3).for_each(|id| one.start_node(id));
+        one.leader();
+        one.wait_until_applied(&[1, 2, 3]);
+    }
 }

@@ -26,27 +26,6 @@ fn a_group_without_slots_takes_the_libraries_of_the_source() {
 }
 
 #[test]
-fn a_move_between_groups_with_different_libraries_is_refused() {
-    let store = Store::start(&[1, 1]);
-    let [mut first, mut second] = [1, 2].map(|group| store.group(group).cluster_client());
-    load(&mut first, "price", 1);
-    store.move_key("foo", 2);
-    let refused = |cause: &str| {
-        let output = store.try_shard(&["move", "0", "--to", "2", "--yes"]);
-        assert_fails(output, 1, &format!("the function library 'price' {cause}"));
-    };
-    load(&mut first, "price", 2);
-    refused("has other code in the source");
-    expect(&mut second, &[("FUNCTION FLUSH", "+OK")]);
-    refused("was deleted in the target only");
-    load(&mut second, "price", 2);
-    expect(&mut first, &[("FUNCTION DELETE price", "+OK")]);
-    refused("was deleted in the source only");
-    load(&mut first, "price", 2);
-    store.move_slots("0", 2);
-}
-
-#[test]
 fn a_deletion_moves_with_the_keys() {
     let store = Store::start(&[1, 1, 1]);
     load(&mut store.root().cluster_client(), "price", 1);
@@ -54,4 +33,29 @@ fn a_deletion_moves_with_the_keys() {
     expect(&mut store.root().cluster_client(), &[("FUNCTION DELETE price", "+OK")]);
     store.move_key("foo", 3);
     assert_fails(store.try_shard(&["move", "0", "--to", "3"]), 1, "deleted in the target only");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_move_between_groups_with_different_libraries_is_refused() {
+        let store = Store::start(&[1, 1]);
+        let [mut first, mut second] = [1, 2].map(|group| store.group(group).cluster_client());
+        load(&mut first, "price", 1);
+        store.move_key("foo", 2);
+        let refused = |cause: &str| {
+            let output = store.try_shard(&["move", "0", "--to", "2", "--yes"]);
+            assert_fails(output, 1, &format!("the function library 'price' {cause}"));
+        };
+        load(&mut first, "price", 2);
+        refused("has other code in the source");
+        expect(&mut second, &[("FUNCTION FLUSH", "+OK")]);
+        refused("was deleted in the target only");
+        load(&mut second, "price", 2);
+        expect(&mut first, &[("FUNCTION DELETE price", "+OK")]);
+        refused("was deleted in the source only");
+        load(&mut first, "price", 2);
+        store.move_slots("0", 2);
+    }
 }

@@ -49,60 +49,64 @@ fn assert_only_redirects(store: &Store) {
     }
 }
 
-#[test]
-fn libraries_count_on_one_group() {
-    let mut store = Store::start_with(&[3], &STABLE);
-    check_cluster(&store);
-    let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
-    transfer_leadership(store.root());
-    counters.assert_undisturbed("a transfer");
-    assert_only_redirects(&store);
+mod programs {
+    use super::*;
 
-    let leader = store.root().leader();
-    store.group_mut(1).kill(leader);
-    counters.assert_nothing_lost("a kill");
-}
+    #[test]
+    fn libraries_count_on_one_group() {
+        let mut store = Store::start_with(&[3], &STABLE);
+        check_cluster(&store);
+        let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
+        transfer_leadership(store.root());
+        counters.assert_undisturbed("a transfer");
+        assert_only_redirects(&store);
 
-#[test]
-fn libraries_count_while_one_group_becomes_three() {
-    let mut store = Store::start_with(&[3], &STABLE);
-    store.await_agreement();
-    let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
-    for nodes in [3, 1] {
-        let number = store.push(Group::launch(nodes, &STABLE));
-        store.group(number).leader();
-        store.join(number);
+        let leader = store.root().leader();
+        store.group_mut(1).kill(leader);
+        counters.assert_nothing_lost("a kill");
     }
-    store.balance();
-    counters.assert_undisturbed("the balancing");
-    check_cluster(&store);
 
-    // The balancing depends on the sizes of the keys, and each library needs a key in group 2.
-    let map = store.root().shard_status(store.root().leader()).map.unwrap();
-    let slots = QUEUE_TAGS.iter().map(|tag| hash_slot(tag.as_bytes()));
-    let elsewhere: SlotSet = slots.filter(|slot| map.owner(*slot) != 2).collect();
-    if !elsewhere.is_empty() {
-        store.move_slots(&elsewhere.to_string(), 2);
+    #[test]
+    fn libraries_count_while_one_group_becomes_three() {
+        let mut store = Store::start_with(&[3], &STABLE);
+        store.await_agreement();
+        let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
+        for nodes in [3, 1] {
+            let number = store.push(Group::launch(nodes, &STABLE));
+            store.group(number).leader();
+            store.join(number);
+        }
+        store.balance();
+        counters.assert_undisturbed("the balancing");
+        check_cluster(&store);
+
+        // The balancing depends on the sizes of the keys, and each library needs a key in group 2.
+        let map = store.root().shard_status(store.root().leader()).map.unwrap();
+        let slots = QUEUE_TAGS.iter().map(|tag| hash_slot(tag.as_bytes()));
+        let elsewhere: SlotSet = slots.filter(|slot| map.owner(*slot) != 2).collect();
+        if !elsewhere.is_empty() {
+            store.move_slots(&elsewhere.to_string(), 2);
+        }
+        transfer_leadership(store.group(2));
+        counters.assert_undisturbed("a move and a transfer");
+        assert_only_redirects(&store);
+
+        let leader = store.group(2).leader();
+        store.group_mut(2).kill(leader);
+        counters.assert_nothing_lost("a kill");
     }
-    transfer_leadership(store.group(2));
-    counters.assert_undisturbed("a move and a transfer");
-    assert_only_redirects(&store);
 
-    let leader = store.group(2).leader();
-    store.group_mut(2).kill(leader);
-    counters.assert_nothing_lost("a kill");
-}
-
-#[test]
-fn redis_benchmark_uses_all_groups() {
-    let store = Store::start(&[1, 1, 1]);
-    store.balance();
-    check_cluster(&store);
-    let (host, port) = store.root().cluster_port(1).split_once(':').unwrap();
-    let workload = "-c 6 -n 300 -r 1000 -t set,get,incr,lpush,hset,mset";
-    run(&format!("redis-benchmark --cluster -h {host} -p {port} -q {workload}"));
-    for group in store.groups() {
-        assert_ne!(group.cluster_client().ask(&["DBSIZE"]), [":0 "]);
+    #[test]
+    fn redis_benchmark_uses_all_groups() {
+        let store = Store::start(&[1, 1, 1]);
+        store.balance();
+        check_cluster(&store);
+        let (host, port) = store.root().cluster_port(1).split_once(':').unwrap();
+        let workload = "-c 6 -n 300 -r 1000 -t set,get,incr,lpush,hset,mset";
+        run(&format!("redis-benchmark --cluster -h {host} -p {port} -q {workload}"));
+        for group in store.groups() {
+            assert_ne!(group.cluster_client().ask(&["DBSIZE"]), [":0 "]);
+        }
+        assert_only_redirects(&store);
     }
-    assert_only_redirects(&store);
 }

@@ -21,71 +21,6 @@ fn shard(server: &str, arguments: &[&str]) {
 }
 
 #[test]
-fn messages_and_new_leaders_reach_all_groups_while_one_hangs() {
-    let mut store = Store::start_with(&[1, 3, 1], &STABLE);
-    store.move_key("foo", 2);
-    store.await_agreement();
-    store.group(3).pause(1);
-    let mut subscriber = Resp::connect(store.root().address(1));
-    expect(&mut subscriber, &[("SUBSCRIBE news", "*3")]);
-    let mut publisher = Resp::connect(store.group(2).address(store.group(2).followers()[0]));
-    for message in ["a", "b", "c"] {
-        expect(&mut publisher, &[(&format!("PUBLISH news {message}"), ":0")]);
-    }
-    for message in ["a", "b", "c"] {
-        assert_eq!(subscriber.next(), format!("*3 $7 message $4 news $1 {message} "));
-    }
-
-    let old = store.group(2).leader();
-    store.group_mut(2).kill(old);
-    let (group, mut client) = (store.group(2), store.root().cluster_client());
-    until("the root redirects to the new leader", || {
-        ask(&mut client, "GET foo").ends_with(group.cluster_port(group.leader())).then_some(())
-    });
-    let mut subscriber = Resp::connect(group.address(group.leader()));
-    expect(&mut subscriber, &[("SUBSCRIBE news", "*3")]);
-    expect(&mut client, &[("PUBLISH news d", ":")]);
-    assert_eq!(subscriber.next(), "*3 $7 message $4 news $1 d ");
-}
-
-#[test]
-fn any_node_changes_the_users_of_all_groups() {
-    let mut store = Store::start_with(&[2, 2, 1], &STABLE);
-    store.await_agreement();
-    let follower = |group| store.group(group).address(store.group(group).followers()[0]);
-    let [mut at_root, mut at_second] = [1, 2].map(|group| Resp::connect(follower(group)));
-    let mut at_third = Resp::connect(store.group(3).address(1));
-    expect(&mut at_second, &[("ACL SETUSER ada on >secret", "+OK"), ("ACL SETUSER ada x", "-ERR")]);
-    expect(&mut at_root, &[("ACL SETUSER bob on", "+OK")]);
-    expect(&mut at_third, &[("ACL USERS", "*3"), ("ACL DELUSER bob eve", ":1")]);
-    expect(&mut at_second, &[("ACL USERS", "*2")]);
-
-    let mut ada = Resp::connect(store.group(3).address(1));
-    expect(&mut ada, &[("AUTH ada secret", "+OK"), ("SHARD MAP", "$"), ("SHARD SLOTS", "$")]);
-    expect(&mut ada, &[("SHARD STATUS", "-NOPERM"), ("ACL DELUSER ada", "-NOPERM")]);
-    expect(&mut at_third, &[("ACL SETUSER ada +info +shard|step", "+OK")]);
-    expect(&mut ada, &[("SHARD STATUS", "$"), ("SHARD STEP x", "-NOPERM")]);
-
-    store.group_mut(3).kill(1);
-    expect(&mut at_second, &[("ACL DELUSER ada", ":1")]);
-    store.group_mut(3).start_node(1);
-    let mut at_third = Resp::connect(store.group(3).address(1));
-    until("the group has the users", || {
-        ask(&mut at_third, "ACL USERS").starts_with("*1").then_some(())
-    });
-
-    let root = store.group_mut(1);
-    let leader = root.leader();
-    root.kill(3 - leader);
-    let log = root.terminate(leader).stderr;
-    assert!(log.contains("the groups [3] are unreachable"), "{log}");
-    let error = until("the links to the root have failed", || {
-        Some(ask(&mut at_second, "ACL SETUSER eve")).filter(|it| !it.starts_with("-INDOUBT"))
-    });
-    assert!(error.starts_with("-TRYAGAIN not applied: user changes need group 1"), "{error}");
-}
-
-#[test]
 fn no_limit_for_clients_stops_a_move_and_no_observer_sees_its_data() {
     let directory = tempfile::tempdir().unwrap();
     let audit = directory.path().join("audit.log");
@@ -156,38 +91,6 @@ fn a_node_on_a_wildcard_address_keeps_the_host_at_which_it_was_added() {
 }
 
 #[test]
-fn leaders_spread_over_the_hosts_unless_that_is_disabled() {
-    let start = |flags: &[&str]| {
-        let groups = [(); 2].map(|()| {
-            let on =
-                |host| Place { client: free_address().replace("127.0.0.1", host), ..Place::free() };
-            let mut group = Cluster::prepare_at(vec![on("127.0.0.1"), on("127.0.0.2")], 2, flags);
-            (1..=2).for_each(|id| group.start_node(id));
-            until("node 1 is the leader", || {
-                let leader = group.leader();
-                let transfer = ["--servers", group.address(leader), "transfer"];
-                if leader != 1 {
-                    kvorum().args(transfer).run();
-                }
-                (leader == 1).then_some(())
-            });
-            group
-        });
-        shard(groups[0].address(1), &["add", groups[1].address(1)]);
-        groups
-    };
-    let (mut fixed, spread) = (start(&["--spread-leaders=false"]), start(&[]));
-    until("the leaders are on two hosts", || {
-        let map = status(&mut spread[0].node(1).binary()).map?;
-        (map.groups[0].leader != map.groups[1].leader).then_some(())
-    });
-    for group in &mut fixed {
-        let log = group.terminate(1).stderr;
-        assert!(!log.contains("whose host has fewer leaders"), "{log}");
-    }
-}
-
-#[test]
 fn the_root_refuses_a_change_that_a_group_relays_for_a_deleted_user() {
     let [root, second] = [Tapped::start(), Tapped::start()];
     shard(root.server.address(), &["add", second.server.address()]);
@@ -221,5 +124,112 @@ fn a_new_user_does_not_inherit_connections_in_a_group_that_has_missed_the_deleti
         let mut ada = Resp::connect(group.server.address());
         expect(&mut ada, &[(create, "+OK"), ("AUTH ada any", "+OK"), ("ACL DELUSER ada", ":1")]);
         assert_eq!(ada.try_next(), None);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn messages_and_new_leaders_reach_all_groups_while_one_hangs() {
+        let mut store = Store::start_with(&[1, 3, 1], &STABLE);
+        store.move_key("foo", 2);
+        store.await_agreement();
+        store.group(3).pause(1);
+        let mut subscriber = Resp::connect(store.root().address(1));
+        expect(&mut subscriber, &[("SUBSCRIBE news", "*3")]);
+        let mut publisher = Resp::connect(store.group(2).address(store.group(2).followers()[0]));
+        for message in ["a", "b", "c"] {
+            expect(&mut publisher, &[(&format!("PUBLISH news {message}"), ":0")]);
+        }
+        for message in ["a", "b", "c"] {
+            assert_eq!(subscriber.next(), format!("*3 $7 message $4 news $1 {message} "));
+        }
+
+        let old = store.group(2).leader();
+        store.group_mut(2).kill(old);
+        let (group, mut client) = (store.group(2), store.root().cluster_client());
+        until("the root redirects to the new leader", || {
+            ask(&mut client, "GET foo").ends_with(group.cluster_port(group.leader())).then_some(())
+        });
+        let mut subscriber = Resp::connect(group.address(group.leader()));
+        expect(&mut subscriber, &[("SUBSCRIBE news", "*3")]);
+        expect(&mut client, &[("PUBLISH news d", ":")]);
+        assert_eq!(subscriber.next(), "*3 $7 message $4 news $1 d ");
+    }
+
+    #[test]
+    fn any_node_changes_the_users_of_all_groups() {
+        let mut store = Store::start_with(&[2, 2, 1], &STABLE);
+        store.await_agreement();
+        let follower = |group| store.group(group).address(store.group(group).followers()[0]);
+        let [mut at_root, mut at_second] = [1, 2].map(|group| Resp::connect(follower(group)));
+        let mut at_third = Resp::connect(store.group(3).address(1));
+        expect(
+            &mut at_second,
+            &[("ACL SETUSER ada on >secret", "+OK"), ("ACL SETUSER ada x", "-ERR")],
+        );
+        expect(&mut at_root, &[("ACL SETUSER bob on", "+OK")]);
+        expect(&mut at_third, &[("ACL USERS", "*3"), ("ACL DELUSER bob eve", ":1")]);
+        expect(&mut at_second, &[("ACL USERS", "*2")]);
+
+        let mut ada = Resp::connect(store.group(3).address(1));
+        expect(&mut ada, &[("AUTH ada secret", "+OK"), ("SHARD MAP", "$"), ("SHARD SLOTS", "$")]);
+        expect(&mut ada, &[("SHARD STATUS", "-NOPERM"), ("ACL DELUSER ada", "-NOPERM")]);
+        expect(&mut at_third, &[("ACL SETUSER ada +info +shard|step", "+OK")]);
+        expect(&mut ada, &[("SHARD STATUS", "$"), ("SHARD STEP x", "-NOPERM")]);
+
+        store.group_mut(3).kill(1);
+        expect(&mut at_second, &[("ACL DELUSER ada", ":1")]);
+        store.group_mut(3).start_node(1);
+        let mut at_third = Resp::connect(store.group(3).address(1));
+        until("the group has the users", || {
+            ask(&mut at_third, "ACL USERS").starts_with("*1").then_some(())
+        });
+
+        let root = store.group_mut(1);
+        let leader = root.leader();
+        root.kill(3 - leader);
+        let log = root.terminate(leader).stderr;
+        assert!(log.contains("the groups [3] are unreachable"), "{log}");
+        let error = until("the links to the root have failed", || {
+            Some(ask(&mut at_second, "ACL SETUSER eve")).filter(|it| !it.starts_with("-INDOUBT"))
+        });
+        assert!(error.starts_with("-TRYAGAIN not applied: user changes need group 1"), "{error}");
+    }
+
+    #[test]
+    fn leaders_spread_over_the_hosts_unless_that_is_disabled() {
+        let start = |flags: &[&str]| {
+            let groups = [(); 2].map(|()| {
+                let on = |host| Place {
+                    client: free_address().replace("127.0.0.1", host),
+                    ..Place::free()
+                };
+                let mut group =
+                    Cluster::prepare_at(vec![on("127.0.0.1"), on("127.0.0.2")], 2, flags);
+                (1..=2).for_each(|id| group.start_node(id));
+                until("node 1 is the leader", || {
+                    let leader = group.leader();
+                    let transfer = ["--servers", group.address(leader), "transfer"];
+                    if leader != 1 {
+                        kvorum().args(transfer).run();
+                    }
+                    (leader == 1).then_some(())
+                });
+                group
+            });
+            shard(groups[0].address(1), &["add", groups[1].address(1)]);
+            groups
+        };
+        let (mut fixed, spread) = (start(&["--spread-leaders=false"]), start(&[]));
+        until("the leaders are on two hosts", || {
+            let map = status(&mut spread[0].node(1).binary()).map?;
+            (map.groups[0].leader != map.groups[1].leader).then_some(())
+        });
+        for group in &mut fixed {
+            let log = group.terminate(1).stderr;
+            assert!(!log.contains("whose host has fewer leaders"), "{log}");
+        }
     }
 }

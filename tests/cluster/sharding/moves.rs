@@ -91,46 +91,6 @@ fn create_large_collections(client: &mut Resp) {
     }
 }
 
-#[test]
-fn every_type_moves_out_and_back() {
-    let store = Store::start(&[1, 1]);
-    let mut root = store.root().cluster_client();
-    for line in EVERY_TYPE.lines() {
-        call(&mut root, &line.split(' ').collect::<Vec<_>>());
-    }
-    create_large_collections(&mut root);
-    for (key, size) in [("short", 9), ("long", 2_000_000)] {
-        let (filter, capacity) = (format!("{key}-filter"), size.to_string());
-        call(&mut root, &["JSON.SET", key, "$", &format!("[{:?}]", numbered('j', size))]);
-        call(&mut root, &["EXPIRE", key, "9999"]);
-        call(&mut root, &["BF.INSERT", &filter, "CAPACITY", &capacity, "ITEMS", "a", "b"]);
-    }
-    call(&mut root, &["SET", "huge", &numbered('h', 8 << 20)]);
-    let script = call(&mut root, &["SCRIPT", "LOAD", "return redis.call('GET', KEYS[1])"]);
-    let digest = script.split(' ').nth(1).unwrap();
-    let library =
-        "#!lua name=library\nredis.register_function('first', function(k) return k[1] end)";
-    call(&mut root, &["FUNCTION", "LOAD", library]);
-    let before = contents(&store);
-    assert_eq!(before.len(), EVERY_TYPE_KEYS + 11);
-
-    let version = |client: &mut Resp| call(client, &["VERSION", "string"])[1..].trim().parse();
-    let mut last: u64 = version(&mut root).unwrap();
-    for (source, target) in [(ROOT, 2), (2, ROOT)] {
-        store.move_slots("0-16383", target);
-        assert_eq!(contents(&store), before);
-        let [mut source, mut target] = [source, target].map(|it| store.group(it).cluster_client());
-        assert_eq!(call(&mut source, &["DBSIZE"]), ":0 ");
-        assert_eq!(call(&mut target, &["EVALSHA", digest, "1", "string"]), "$5 value ");
-        assert_eq!(call(&mut target, &["FCALL", "first", "1", "string"]), "$6 string ");
-        let earlier = std::mem::replace(&mut last, version(&mut target).unwrap());
-        assert!(last > earlier, "the version went from {earlier} to {last}");
-        // Moving back must transfer the scripts again.
-        call(&mut source, &["SCRIPT", "FLUSH"]);
-        call(&mut source, &["FUNCTION", "FLUSH"]);
-    }
-}
-
 /// Moves all slots, and kills the leader of `victim` once the target has received some keys.
 fn move_and_kill(store: &mut Store, [source, target]: [u32; 2], victim: u32) {
     let (driver, killed) = (store.group(source).leader(), store.group(victim).leader());
@@ -187,48 +147,6 @@ fn moves_survive_kills(nodes: usize) {
 }
 
 #[test]
-fn a_move_survives_a_restart_of_each_group() {
-    moves_survive_kills(1);
-}
-
-#[test]
-fn a_move_survives_the_loss_of_each_leader() {
-    moves_survive_kills(3);
-}
-
-#[test]
-fn a_target_that_is_lost_for_good_can_be_removed() {
-    let mut store = Store::start(&[1, 1, 1]);
-    store.move_slots("0-99", 2);
-    store.group_mut(3).kill(1);
-    store.plan("0-9", &[[2, 3]]);
-    until("the source has the order", || store.group(2).shard_status(1).departure);
-
-    store.shard(&["cancel"]);
-    store.shard(&["remove", "3", "--yes"]);
-    store.shard(&["move", "0-99", "--to", "1", "--yes"]);
-    assert!(!store.root().shard_status(1).map.unwrap().is_split());
-}
-
-#[test]
-fn a_move_of_the_root_starts_once_the_target_of_its_failed_move_is_removed() {
-    let mut store = Store::start(&[1, 1, 1]);
-    store.plan("0-9", &[[1, 2], [2, 1], [1, 3], [3, 1]]);
-    let status = |store: &Store| store.root().shard_status(1);
-    until("both groups have the users", || {
-        status(&store).schedule.moves.iter().all(|it| !it.is_open()).then_some(())
-    });
-    store.group_mut(3).kill(1);
-    store.plan("0-9", &[[1, 3]]);
-    until("the root has the order", || status(&store).departure);
-    store.shard(&["cancel"]);
-
-    store.plan("0-9", &[[1, 2]]);
-    store.shard(&["remove", "3", "--yes"]);
-    until("the slots have moved", || (status(&store).map?.owner(0) == 2).then_some(()));
-}
-
-#[test]
 fn a_write_that_needs_all_keys_gets_no_partial_result_at_the_first_handover() {
     const KEYS: usize = 100;
     let store = Store::start(&[1, 1]);
@@ -280,50 +198,142 @@ fn only_a_step_makes_the_log_skip_ahead() {
     assert!(store.root().node(1).status_number("last") > index);
 }
 
-/// `fixtures/release7` is a data directory from the last release before sharding, and never
-/// changes. Its snapshot has the keys of `every_type.txt`, and its log has 100 more.
-#[test]
-fn a_directory_of_the_last_release_is_split_under_load() {
-    let mut store = Store::launch(&[], &[]);
-    let mut root = Group::prepare(1, &[]);
-    copy_fixture("release7", &root.data(1));
-    root.start_node(1);
-    store.push(root);
-    let before = contents(&store);
-    assert_eq!(before.len(), EVERY_TYPE_KEYS + 100);
+mod programs {
+    use super::*;
 
-    let mut counters = Counters::start(&["redis-py"], &store.cluster_ports());
-    let second = store.push(Group::launch(1, &[]));
-    store.join(second);
-    store.balance();
-    counters.assert_undisturbed("the balancing");
-    assert_ne!(call(&mut store.group(second).cluster_client(), &["DBSIZE"]), ":0 ");
-    assert_eq!(contents(&store), before);
+    /// `fixtures/release7` is a data directory from the last release before sharding, and never
+    /// changes. Its snapshot has the keys of `every_type.txt`, and its log has 100 more.
+    #[test]
+    fn a_directory_of_the_last_release_is_split_under_load() {
+        let mut store = Store::launch(&[], &[]);
+        let mut root = Group::prepare(1, &[]);
+        copy_fixture("release7", &root.data(1));
+        root.start_node(1);
+        store.push(root);
+        let before = contents(&store);
+        assert_eq!(before.len(), EVERY_TYPE_KEYS + 100);
+
+        let mut counters = Counters::start(&["redis-py"], &store.cluster_ports());
+        let second = store.push(Group::launch(1, &[]));
+        store.join(second);
+        store.balance();
+        counters.assert_undisturbed("the balancing");
+        assert_ne!(call(&mut store.group(second).cluster_client(), &["DBSIZE"]), ":0 ");
+        assert_eq!(contents(&store), before);
+    }
 }
 
-#[test]
-fn a_large_key_that_keeps_changing_holds_up_only_its_own_slot() {
-    let store = Store::start_with(&[1, 1], &["--fsync", "never", "--value-bytes-max", "32MiB"]);
-    let options = || Options { timeout: PATIENCE, ..Options::default() };
-    let connect = || Client::new([store.root().address(1)], options()).unwrap();
-    let (large, small, is_done) = (connect(), connect(), AtomicBool::new(false));
-    large.set("large", vec![b'v'; 16 << 20]).unwrap();
-    let mut passed_while_held = 0;
-    thread::scope(|scope| {
-        let _done = SetOnDrop(&is_done);
-        scope.spawn(|| {
-            while !is_done.load(Ordering::SeqCst) {
-                large.command(&["SETRANGE", "large", "0", "changed"]).unwrap();
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_type_moves_out_and_back() {
+        let store = Store::start(&[1, 1]);
+        let mut root = store.root().cluster_client();
+        for line in EVERY_TYPE.lines() {
+            call(&mut root, &line.split(' ').collect::<Vec<_>>());
+        }
+        create_large_collections(&mut root);
+        for (key, size) in [("short", 9), ("long", 2_000_000)] {
+            let (filter, capacity) = (format!("{key}-filter"), size.to_string());
+            call(&mut root, &["JSON.SET", key, "$", &format!("[{:?}]", numbered('j', size))]);
+            call(&mut root, &["EXPIRE", key, "9999"]);
+            call(&mut root, &["BF.INSERT", &filter, "CAPACITY", &capacity, "ITEMS", "a", "b"]);
+        }
+        call(&mut root, &["SET", "huge", &numbered('h', 8 << 20)]);
+        let script = call(&mut root, &["SCRIPT", "LOAD", "return redis.call('GET', KEYS[1])"]);
+        let digest = script.split(' ').nth(1).unwrap();
+        let library =
+            "#!lua name=library\nredis.register_function('first', function(k) return k[1] end)";
+        call(&mut root, &["FUNCTION", "LOAD", library]);
+        let before = contents(&store);
+        assert_eq!(before.len(), EVERY_TYPE_KEYS + 11);
+
+        let version = |client: &mut Resp| call(client, &["VERSION", "string"])[1..].trim().parse();
+        let mut last: u64 = version(&mut root).unwrap();
+        for (source, target) in [(ROOT, 2), (2, ROOT)] {
+            store.move_slots("0-16383", target);
+            assert_eq!(contents(&store), before);
+            let [mut source, mut target] =
+                [source, target].map(|it| store.group(it).cluster_client());
+            assert_eq!(call(&mut source, &["DBSIZE"]), ":0 ");
+            assert_eq!(call(&mut target, &["EVALSHA", digest, "1", "string"]), "$5 value ");
+            assert_eq!(call(&mut target, &["FCALL", "first", "1", "string"]), "$6 string ");
+            let earlier = std::mem::replace(&mut last, version(&mut target).unwrap());
+            assert!(last > earlier, "the version went from {earlier} to {last}");
+            // Moving back must transfer the scripts again.
+            call(&mut source, &["SCRIPT", "FLUSH"]);
+            call(&mut source, &["FUNCTION", "FLUSH"]);
+        }
+    }
+
+    #[test]
+    fn a_move_survives_a_restart_of_each_group() {
+        moves_survive_kills(1);
+    }
+
+    #[test]
+    fn a_move_survives_the_loss_of_each_leader() {
+        moves_survive_kills(3);
+    }
+
+    #[test]
+    fn a_target_that_is_lost_for_good_can_be_removed() {
+        let mut store = Store::start(&[1, 1, 1]);
+        store.move_slots("0-99", 2);
+        store.group_mut(3).kill(1);
+        store.plan("0-9", &[[2, 3]]);
+        until("the source has the order", || store.group(2).shard_status(1).departure);
+
+        store.shard(&["cancel"]);
+        store.shard(&["remove", "3", "--yes"]);
+        store.shard(&["move", "0-99", "--to", "1", "--yes"]);
+        assert!(!store.root().shard_status(1).map.unwrap().is_split());
+    }
+
+    #[test]
+    fn a_move_of_the_root_starts_once_the_target_of_its_failed_move_is_removed() {
+        let mut store = Store::start(&[1, 1, 1]);
+        store.plan("0-9", &[[1, 2], [2, 1], [1, 3], [3, 1]]);
+        let status = |store: &Store| store.root().shard_status(1);
+        until("both groups have the users", || {
+            status(&store).schedule.moves.iter().all(|it| !it.is_open()).then_some(())
+        });
+        store.group_mut(3).kill(1);
+        store.plan("0-9", &[[1, 3]]);
+        until("the root has the order", || status(&store).departure);
+        store.shard(&["cancel"]);
+
+        store.plan("0-9", &[[1, 2]]);
+        store.shard(&["remove", "3", "--yes"]);
+        until("the slots have moved", || (status(&store).map?.owner(0) == 2).then_some(()));
+    }
+
+    #[test]
+    fn a_large_key_that_keeps_changing_holds_up_only_its_own_slot() {
+        let store = Store::start_with(&[1, 1], &["--fsync", "never", "--value-bytes-max", "32MiB"]);
+        let options = || Options { timeout: PATIENCE, ..Options::default() };
+        let connect = || Client::new([store.root().address(1)], options()).unwrap();
+        let (large, small, is_done) = (connect(), connect(), AtomicBool::new(false));
+        large.set("large", vec![b'v'; 16 << 20]).unwrap();
+        let mut passed_while_held = 0;
+        thread::scope(|scope| {
+            let _done = SetOnDrop(&is_done);
+            scope.spawn(|| {
+                while !is_done.load(Ordering::SeqCst) {
+                    large.command(&["SETRANGE", "large", "0", "changed"]).unwrap();
+                }
+            });
+            store.plan("0-16383", &[[ROOT, 2]]);
+            let is_held =
+                || store.root().shard_status(1).progress.is_some_and(|it| it.is_throttling);
+            while store.root().shard_status(1).schedule.moves[0].is_open() {
+                let was_held = is_held();
+                small.command(&["INCR", "small"]).unwrap();
+                passed_while_held += u32::from(was_held && is_held());
             }
         });
-        store.plan("0-16383", &[[ROOT, 2]]);
-        let is_held = || store.root().shard_status(1).progress.is_some_and(|it| it.is_throttling);
-        while store.root().shard_status(1).schedule.moves[0].is_open() {
-            let was_held = is_held();
-            small.command(&["INCR", "small"]).unwrap();
-            passed_while_held += u32::from(was_held && is_held());
-        }
-    });
-    // A limit on all writers would let one write pass for several copies of the value.
-    assert!(passed_while_held > 4, "{passed_while_held}");
+        // A limit on all writers would let one write pass for several copies of the value.
+        assert!(passed_while_held > 4, "{passed_while_held}");
+    }
 }

@@ -93,47 +93,6 @@ impl Watcher {
 }
 
 #[test]
-fn every_cluster_port_reports_all_groups_and_redirects_to_the_owner() {
-    let store = Store::launch(&[2, 1, 1], &STABLE);
-    store.groups().iter().for_each(|group| _ = group.leader());
-    let root_id = ask(&mut Resp::connect(store.root().cluster_port(1)), "CLUSTER MYID");
-    [2, 3].into_iter().for_each(|group| store.join(group));
-    store.move_slots(&format!("0-99,{FOO}"), 2);
-    store.await_agreement();
-    let (root, owner) = (store.root(), store.group(2).cluster_port(1));
-    let follower = root.cluster_port(root.followers()[0]);
-    let moved = format!("-MOVED {FOO} {owner}");
-
-    let (ports, mut ids) = (store.cluster_ports(), BTreeSet::new());
-    for port in ports.split(',') {
-        let mut client = Resp::connect(port);
-        until("the node knows all nodes", || {
-            ask(&mut client, "CLUSTER INFO")
-                .contains("known_nodes:4\r\ncluster_size:2")
-                .then_some(())
-        });
-        ids.insert(ask(&mut client, "CLUSTER MYID"));
-        assert_eq!(ask(&mut client, "GET foo"), if port == owner { "$-1" } else { &moved });
-        assert!(ask(&mut client, "CLUSTER SLOTS").starts_with("*4 *3 :0 :99 "));
-        assert!(ask(&mut client, "CLUSTER SHARDS").contains("slots *0 "), "group 3 has no slots");
-        assert!(ask(&mut client, "CLUSTER NODES").contains(&format!("connected 0-99 {FOO}\n")));
-    }
-    assert!(ids.len() == 4 && ids.contains(&root_id), "{ids:?}");
-    tool("redis-cli", &["--cluster", "check", owner]);
-
-    let master_id = ask(&mut root.cluster_client(), "CLUSTER MYID")[4..].to_owned();
-    let replicas = ask(&mut Resp::connect(owner), &format!("CLUSTER REPLICAS {master_id}"));
-    assert!(replicas.contains(&format!("{follower}@0 slave {master_id}")), "{replicas}");
-    let mut client = Resp::connect(follower);
-    expect(&mut client, &[("READONLY", "+OK"), ("GET bar", "$-1"), ("GET foo", &moved)]);
-    expect(&mut client, &[("SSUBSCRIBE foo", &moved), ("DBSIZE", ":0")]);
-    assert!(ask(&mut client, "CLUSTER SETSLOT 1 STABLE").contains("`kvorum shard`"));
-    let mut plain = Resp::connect(root.address(root.followers()[0]));
-    let moved = format!("-MOVED {FOO} {}", store.group(2).address(1));
-    expect(&mut plain, &[("SET foo 1", &moved), ("BLPOP foo 0", &moved), ("SET bar 1", "+OK")]);
-}
-
-#[test]
 fn the_replies_about_a_shard_have_the_shape_of_those_of_redis() {
     let directory = tempfile::tempdir().unwrap();
     let (nodes, bus) = (directory.path().join("nodes.conf"), free_address());
@@ -281,4 +240,52 @@ fn only_the_root_serves_etcd_clients() {
     let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {etcd}\r\n");
     let answer = http::try_send(&etcd, &head, r#"{"key":"YQ=="}"#).unwrap();
     assert!(answer.body.contains("only group 1 serves the etcd API"), "{}", answer.body);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_cluster_port_reports_all_groups_and_redirects_to_the_owner() {
+        let store = Store::launch(&[2, 1, 1], &STABLE);
+        store.groups().iter().for_each(|group| _ = group.leader());
+        let root_id = ask(&mut Resp::connect(store.root().cluster_port(1)), "CLUSTER MYID");
+        [2, 3].into_iter().for_each(|group| store.join(group));
+        store.move_slots(&format!("0-99,{FOO}"), 2);
+        store.await_agreement();
+        let (root, owner) = (store.root(), store.group(2).cluster_port(1));
+        let follower = root.cluster_port(root.followers()[0]);
+        let moved = format!("-MOVED {FOO} {owner}");
+
+        let (ports, mut ids) = (store.cluster_ports(), BTreeSet::new());
+        for port in ports.split(',') {
+            let mut client = Resp::connect(port);
+            until("the node knows all nodes", || {
+                ask(&mut client, "CLUSTER INFO")
+                    .contains("known_nodes:4\r\ncluster_size:2")
+                    .then_some(())
+            });
+            ids.insert(ask(&mut client, "CLUSTER MYID"));
+            assert_eq!(ask(&mut client, "GET foo"), if port == owner { "$-1" } else { &moved });
+            assert!(ask(&mut client, "CLUSTER SLOTS").starts_with("*4 *3 :0 :99 "));
+            assert!(
+                ask(&mut client, "CLUSTER SHARDS").contains("slots *0 "),
+                "group 3 has no slots"
+            );
+            assert!(ask(&mut client, "CLUSTER NODES").contains(&format!("connected 0-99 {FOO}\n")));
+        }
+        assert!(ids.len() == 4 && ids.contains(&root_id), "{ids:?}");
+        tool("redis-cli", &["--cluster", "check", owner]);
+
+        let master_id = ask(&mut root.cluster_client(), "CLUSTER MYID")[4..].to_owned();
+        let replicas = ask(&mut Resp::connect(owner), &format!("CLUSTER REPLICAS {master_id}"));
+        assert!(replicas.contains(&format!("{follower}@0 slave {master_id}")), "{replicas}");
+        let mut client = Resp::connect(follower);
+        expect(&mut client, &[("READONLY", "+OK"), ("GET bar", "$-1"), ("GET foo", &moved)]);
+        expect(&mut client, &[("SSUBSCRIBE foo", &moved), ("DBSIZE", ":0")]);
+        assert!(ask(&mut client, "CLUSTER SETSLOT 1 STABLE").contains("`kvorum shard`"));
+        let mut plain = Resp::connect(root.address(root.followers()[0]));
+        let moved = format!("-MOVED {FOO} {}", store.group(2).address(1));
+        expect(&mut plain, &[("SET foo 1", &moved), ("BLPOP foo 0", &moved), ("SET bar 1", "+OK")]);
+    }
 }

@@ -119,32 +119,6 @@ fn a_query_survives_an_election_and_continues_at_another_member() {
 }
 
 #[test]
-fn a_query_returns_a_change_that_arrives_in_a_snapshot() {
-    let (cluster, members) =
-        monitored::<3>(&["--snapshot-log-bytes-min=1mb", "--quorum-timeout-ms=60000"]);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (api, lagging) = (&members[leader - 1].api, followers[0]);
-    api.put("kv/app/a", "v");
-    let [mut keys, mut services] = members[lagging - 1].block(["kv/app?keys", "catalog/services?"]);
-    cluster.pause(lagging);
-    let compact = || {
-        let last = cluster.node(leader).status_number("last");
-        until("the log is compacted", || {
-            api.put("kv/ballast", "v".repeat(1 << 20));
-            (cluster.node(leader).status_number("log_from") > last + 1).then_some(())
-        });
-    };
-    // The first writes fill the socket of the paused member.
-    compact();
-    api.call("DELETE", "kv/app/a", "");
-    api.put("agent/service/register", json!({ "Name": "web" }));
-    compact();
-    cluster.resume(lagging);
-    keys.assert_next(404, "");
-    services.assert_next(200, "web");
-}
-
-#[test]
 fn a_wait_ends_at_a_member_that_has_its_read_quorum_but_no_leader() {
     let (mut cluster, members) = monitored::<3>(&["--read-quorum=2"]);
     // This voter prevents an election.
@@ -181,5 +155,36 @@ fn the_index_of_a_prefix_changes_only_with_its_keys() {
                 index
             );
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_query_returns_a_change_that_arrives_in_a_snapshot() {
+        let (cluster, members) =
+            monitored::<3>(&["--snapshot-log-bytes-min=1mb", "--quorum-timeout-ms=60000"]);
+        let (leader, followers) = (cluster.leader(), cluster.followers());
+        let (api, lagging) = (&members[leader - 1].api, followers[0]);
+        api.put("kv/app/a", "v");
+        let [mut keys, mut services] =
+            members[lagging - 1].block(["kv/app?keys", "catalog/services?"]);
+        cluster.pause(lagging);
+        let compact = || {
+            let last = cluster.node(leader).status_number("last");
+            until("the log is compacted", || {
+                api.put("kv/ballast", "v".repeat(1 << 20));
+                (cluster.node(leader).status_number("log_from") > last + 1).then_some(())
+            });
+        };
+        // The first writes fill the socket of the paused member.
+        compact();
+        api.call("DELETE", "kv/app/a", "");
+        api.put("agent/service/register", json!({ "Name": "web" }));
+        compact();
+        cluster.resume(lagging);
+        keys.assert_next(404, "");
+        services.assert_next(200, "web");
     }
 }

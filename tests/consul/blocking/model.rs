@@ -122,11 +122,6 @@ fn run(mut workload: Workload) {
     }
 }
 
-#[test]
-fn a_query_returns_if_and_only_if_its_result_has_changed() {
-    Workload::all().for_each(run);
-}
-
 /// Returns a replica whose search takes several steps. Entries 2 and 3 create and delete `early`.
 fn with_long_history() -> Replica {
     let mut replica = Replica::at_version(NEWEST);
@@ -155,4 +150,13 @@ fn a_search_that_loses_its_history_wakes_only_the_queries_that_need_it() {
     assert!(waits.must_wait(&state, &current, applied, 2));
     state.history.set_bytes_max(0);
     assert_eq!(follow(&mut waits, &state), [1]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_query_returns_if_and_only_if_its_result_has_changed() {
+        Workload::all().for_each(run);
+    }
 }

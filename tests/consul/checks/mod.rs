@@ -114,32 +114,6 @@ fn a_repeated_result_and_a_tolerated_failure_are_not_stored() {
 }
 
 #[test]
-fn a_tcp_check_follows_its_port_and_deregisters_its_service() {
-    let (_server, api) = node(&["--consul-exact-timers"]);
-    // The port is bound, and refuses connections until it listens.
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
-    let address = socket.local_addr().unwrap().as_socket().unwrap();
-    register(&api, "db", json!({ "TCP": address }));
-    let cautious = json!({
-        "TCP": address, "SuccessBeforePassing": 60, "DeregisterCriticalServiceAfter": "100ms",
-    });
-    register(&api, "cautious", cautious);
-    register(
-        &api,
-        "old",
-        json!({ "TCP": address, "Status": "passing", "DeregisterCriticalServiceAfter": "100ms" }),
-    );
-    wait_for(&api, "db", "critical", &format!("dial tcp {address}: connect: connection refused"));
-    until("it is deregistered", || {
-        (api.get("catalog/service/old").json() == json!([])).then_some(())
-    });
-    assert_ne!(api.get("catalog/service/cautious").body, "[]");
-    socket.listen(64).unwrap();
-    wait_for(&api, "db", "passing", &format!("TCP connect {address}: Success"));
-}
-
-#[test]
 fn hanging_targets_time_out_and_delay_no_other_check() {
     let ((_server, api), [hanging, late, app]) =
         (node(&[]), [(); 3].map(|()| Application::start()));
@@ -272,5 +246,42 @@ fn grpc_and_tcp_checks_work_with_and_without_tls() {
     ]) {
         register(&api, &name, check);
         wait_for(&api, &name, status, output);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_tcp_check_follows_its_port_and_deregisters_its_service() {
+        let (_server, api) = node(&["--consul-exact-timers"]);
+        // The port is bound, and refuses connections until it listens.
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
+        let address = socket.local_addr().unwrap().as_socket().unwrap();
+        register(&api, "db", json!({ "TCP": address }));
+        let cautious = json!({
+            "TCP": address, "SuccessBeforePassing": 60, "DeregisterCriticalServiceAfter": "100ms",
+        });
+        register(&api, "cautious", cautious);
+        register(
+            &api,
+            "old",
+            json!({
+                "TCP": address, "Status": "passing", "DeregisterCriticalServiceAfter": "100ms",
+            }),
+        );
+        wait_for(
+            &api,
+            "db",
+            "critical",
+            &format!("dial tcp {address}: connect: connection refused"),
+        );
+        until("it is deregistered", || {
+            (api.get("catalog/service/old").json() == json!([])).then_some(())
+        });
+        assert_ne!(api.get("catalog/service/cautious").body, "[]");
+        socket.listen(64).unwrap();
+        wait_for(&api, "db", "passing", &format!("TCP connect {address}: Success"));
     }
 }

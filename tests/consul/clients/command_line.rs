@@ -61,37 +61,41 @@ fn check_catalog(shell: &Shell) {
     assert!(shell.run("catalog nodes -service=web").contains("ip-127-0-0-1"));
 }
 
-#[test]
-fn keys_services_watches_and_locks_survive_a_failover() {
-    let Some(program) = program("consul", "consul") else { return };
-    let mut shell = Shell { program, deployment: Deployment::start("~app/* +catalog") };
-    check_keys(&shell);
-    check_catalog(&shell);
-    assert!(shell.run("info").contains("known_servers = 3"));
-    assert_eq!(shell.run("lock -n=2 app/semaphore echo held"), "held");
+mod programs {
+    use super::*;
 
-    let mut keys = shell.start("watch -type=keyprefix -prefix=app/config/ cat");
-    let mut instances = shell.start("watch -type=service -service=web -passingonly=true cat");
-    assert!(keys.line().contains("app/config/color"));
-    assert!(instances.line().contains(r#""Service":"web""#));
-    let mut holder = shell.start("lock -pass-stdin app/job cat");
-    holder.send("held\n");
-    assert_eq!(holder.line(), "held");
-    let mut waiter = shell.start("lock app/job echo next");
-    until("both have sessions", || shell.deployment.get("session/list").get(1).map(drop));
+    #[test]
+    fn keys_services_watches_and_locks_survive_a_failover() {
+        let Some(program) = program("consul", "consul") else { return };
+        let mut shell = Shell { program, deployment: Deployment::start("~app/* +catalog") };
+        check_keys(&shell);
+        check_catalog(&shell);
+        assert!(shell.run("info").contains("known_servers = 3"));
+        assert_eq!(shell.run("lock -n=2 app/semaphore echo held"), "held");
 
-    shell.deployment.kill_leader();
-    shell.run("kv put app/config/shape round");
-    assert!(keys.line().contains("app/config/shape"));
-    shell.run("maint -enable -service=web -reason=upgrade");
-    assert_eq!(instances.line(), "[]");
-    assert_eq!(shell.run("maint"), "Service: ID: web Reason: upgrade");
-    shell.run("maint -disable -service=web");
-    assert!(instances.line().contains(r#""Service":"web""#));
-    shell.run("services deregister -id=web");
-    assert_eq!(instances.line(), "[]");
+        let mut keys = shell.start("watch -type=keyprefix -prefix=app/config/ cat");
+        let mut instances = shell.start("watch -type=service -service=web -passingonly=true cat");
+        assert!(keys.line().contains("app/config/color"));
+        assert!(instances.line().contains(r#""Service":"web""#));
+        let mut holder = shell.start("lock -pass-stdin app/job cat");
+        holder.send("held\n");
+        assert_eq!(holder.line(), "held");
+        let mut waiter = shell.start("lock app/job echo next");
+        until("both have sessions", || shell.deployment.get("session/list").get(1).map(drop));
 
-    assert!(holder.is_running() && !waiter.stdout.has_line());
-    holder.close_stdin();
-    assert_eq!(waiter.line(), "next");
+        shell.deployment.kill_leader();
+        shell.run("kv put app/config/shape round");
+        assert!(keys.line().contains("app/config/shape"));
+        shell.run("maint -enable -service=web -reason=upgrade");
+        assert_eq!(instances.line(), "[]");
+        assert_eq!(shell.run("maint"), "Service: ID: web Reason: upgrade");
+        shell.run("maint -disable -service=web");
+        assert!(instances.line().contains(r#""Service":"web""#));
+        shell.run("services deregister -id=web");
+        assert_eq!(instances.line(), "[]");
+
+        assert!(holder.is_running() && !waiter.stdout.has_line());
+        holder.close_stdin();
+        assert_eq!(waiter.line(), "next");
+    }
 }

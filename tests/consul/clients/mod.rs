@@ -8,20 +8,3 @@ mod deployment;
 mod nomad;
 mod programs;
 mod shared_store;
-
-use std::env;
-use std::path::PathBuf;
-
-use self::deployment::Deployment;
-
-#[test]
-fn py_consul_and_the_node_library() {
-    let programs = env::var_os("TEST_PROGRAMS").expect("tests/environment is sourced");
-    let libraries = PathBuf::from(programs).join("consul-clients");
-    let deployment = Deployment::start("~python/* ~node/* +catalog");
-    let [mut python, mut node] = ["python3", "node"].map(|it| deployment.command(it));
-    deployment.run_scripts([
-        python.arg("client.py").env("PYTHONPATH", &libraries),
-        node.arg("client.js").env("NODE_PATH", libraries.join("node_modules")),
-    ]);
-}

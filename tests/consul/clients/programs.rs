@@ -1,6 +1,7 @@
-//! Vault, Patroni, Traefik and Prometheus, which `tests/install --all` installs.
+//! The libraries, Vault, Patroni, Traefik and Prometheus, which `tests/install --all` installs.
 
-use std::fs;
+use std::path::PathBuf;
+use std::{env, fs};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -124,4 +125,16 @@ fn prometheus_discovers_its_targets() {
     register(&deployment, "after", &address, &["metrics"]);
     deployment.put("agent/service/deregister/before", "");
     wait_for("after");
+}
+
+#[test]
+fn py_consul_and_the_node_library() {
+    let programs = env::var_os("TEST_PROGRAMS").expect("tests/environment is sourced");
+    let libraries = PathBuf::from(programs).join("consul-clients");
+    let deployment = Deployment::start("~python/* ~node/* +catalog");
+    let [mut python, mut node] = ["python3", "node"].map(|it| deployment.command(it));
+    deployment.run_scripts([
+        python.arg("client.py").env("PYTHONPATH", &libraries),
+        node.arg("client.js").env("NODE_PATH", libraries.join("node_modules")),
+    ]);
 }

@@ -125,53 +125,64 @@ impl Ports {
     }
 }
 
-#[test]
-fn four_applications_survive_a_failover_and_each_other() {
-    let Some(program) = program("vault", "vault") else { return };
-    let mut cluster =
-        Cluster::prepare(3, 0, &["--memory-max=64mb", "--database-limits=15=2mb:lru"]);
-    let all = [1, 2, 3].map(|id| {
-        let [memcached, consul, etcd] = [(); 3].map(|()| free_address());
-        cluster.start_node_with(
-            id,
-            &["--memcached-listen", &memcached, "--consul-listen", &consul, "--etcd-listen", &etcd],
-        );
-        Ports { redis: cluster.address(id).to_owned(), memcached, consul, etcd }
-    });
-    let leader = cluster.leader();
-    let (ports, password) = (&all[leader % 3], tempfile::NamedTempFile::new().unwrap());
-    std::fs::write(&password, "secret").unwrap();
-    for (name, flags) in USERS.into_iter().chain([("admin", "--admin")]) {
-        let mut add = kvorum();
-        add.args(["user", "add", name, "--servers", &ports.redis]).args(flags.split(' '));
-        succeeds(add.arg("--new-password-file").arg(password.path()));
-    }
-    for rules in ["admin etcd~*", "etcd etcd~/*", "default off"] {
-        assert_eq!(ask(&mut ports.redis("admin"), &format!("ACL SETUSER {rules}")), "+OK");
-    }
+mod programs {
+    use super::*;
 
-    let _worker = Process::start(&mut ports.sidekiq("sidekiq", "--require ./sidekiq_jobs.rb"));
-    let storage = json!({ "consul": { "address": ports.consul, "token": "vault:secret" } });
-    let _vault = vault::check_takeover(&program, &storage, || {
-        assert!(ports.sidekiq("ruby", "sidekiq_jobs.rb 1 10").run().status.success());
-        assert_eq!(ports.etcdctl("etcd", "put /app/k v"), "OK\n");
-        ports.fill_cache();
-        cluster.kill(leader);
-        ports.fill_cache();
-        assert!(ports.sidekiq("ruby", "sidekiq_jobs.rb 11 20").run().status.success());
-    });
-    until("all jobs have run, and one Vault is registered", || {
-        let instances = ports.consul("admin").get("catalog/service/vault").json();
-        let is_settled =
-            instances[1].is_null() && instances[0]["ServiceTags"].to_string().contains("active");
-        (ports.data()[1..3] == ["/app/k\nv\n", ":20"] && is_settled).then_some(())
-    });
-    for (own, (user, _)) in USERS.into_iter().enumerate() {
-        ports.refill();
-        let before = ports.data();
-        ports.destroy_all(user);
-        for (at, (before, after)) in before.iter().zip(ports.data()).enumerate() {
-            assert_eq!(*before == after, at != own, "{user}: {before} and then {after}");
+    #[test]
+    fn four_applications_survive_a_failover_and_each_other() {
+        let Some(program) = program("vault", "vault") else { return };
+        let mut cluster =
+            Cluster::prepare(3, 0, &["--memory-max=64mb", "--database-limits=15=2mb:lru"]);
+        let all = [1, 2, 3].map(|id| {
+            let [memcached, consul, etcd] = [(); 3].map(|()| free_address());
+            cluster.start_node_with(
+                id,
+                &[
+                    "--memcached-listen",
+                    &memcached,
+                    "--consul-listen",
+                    &consul,
+                    "--etcd-listen",
+                    &etcd,
+                ],
+            );
+            Ports { redis: cluster.address(id).to_owned(), memcached, consul, etcd }
+        });
+        let leader = cluster.leader();
+        let (ports, password) = (&all[leader % 3], tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&password, "secret").unwrap();
+        for (name, flags) in USERS.into_iter().chain([("admin", "--admin")]) {
+            let mut add = kvorum();
+            add.args(["user", "add", name, "--servers", &ports.redis]).args(flags.split(' '));
+            succeeds(add.arg("--new-password-file").arg(password.path()));
+        }
+        for rules in ["admin etcd~*", "etcd etcd~/*", "default off"] {
+            assert_eq!(ask(&mut ports.redis("admin"), &format!("ACL SETUSER {rules}")), "+OK");
+        }
+
+        let _worker = Process::start(&mut ports.sidekiq("sidekiq", "--require ./sidekiq_jobs.rb"));
+        let storage = json!({ "consul": { "address": ports.consul, "token": "vault:secret" } });
+        let _vault = vault::check_takeover(&program, &storage, || {
+            assert!(ports.sidekiq("ruby", "sidekiq_jobs.rb 1 10").run().status.success());
+            assert_eq!(ports.etcdctl("etcd", "put /app/k v"), "OK\n");
+            ports.fill_cache();
+            cluster.kill(leader);
+            ports.fill_cache();
+            assert!(ports.sidekiq("ruby", "sidekiq_jobs.rb 11 20").run().status.success());
+        });
+        until("all jobs have run, and one Vault is registered", || {
+            let instances = ports.consul("admin").get("catalog/service/vault").json();
+            let is_settled = instances[1].is_null()
+                && instances[0]["ServiceTags"].to_string().contains("active");
+            (ports.data()[1..3] == ["/app/k\nv\n", ":20"] && is_settled).then_some(())
+        });
+        for (own, (user, _)) in USERS.into_iter().enumerate() {
+            ports.refill();
+            let before = ports.data();
+            ports.destroy_all(user);
+            for (at, (before, after)) in before.iter().zip(ports.data()).enumerate() {
+                assert_eq!(*before == after, at != own, "{user}: {before} and then {after}");
+            }
         }
     }
 }

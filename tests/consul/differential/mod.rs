@@ -75,39 +75,48 @@ impl Grammar {
     }
 }
 
-#[test]
-fn random_requests_get_the_responses_of_consul() {
-    let seeds = std::env::var("KVORUM_CONSUL_SEEDS").map_or(1, |count| count.parse().unwrap());
-    let grammar = Grammar::load();
-    for seed in 0..seeds {
-        let Some(mut pair) = Pair::start() else { return };
-        let mut random = StdRng::seed_from_u64(seed);
-        for rule in ["<agent>", "<catalog>", "<keys>"].iter().flat_map(|rule| [rule; STEPS]) {
-            for request in grammar.expand(rule, &mut random).split(';') {
-                println!("seed {seed}: {request}");
-                let [consul, kvorum] = pair.send(request);
-                let is_unknown_id = request.starts_with("PUT agent/")
-                    && kvorum.status == 404
-                    && (consul.status != 200 || request.contains("deregister"));
-                if !is_unknown_id {
-                    kvorum.assert_matches(&consul);
+mod programs {
+    use super::*;
+
+    #[test]
+    fn random_requests_get_the_responses_of_consul() {
+        let seeds = std::env::var("KVORUM_CONSUL_SEEDS").map_or(1, |count| count.parse().unwrap());
+        let grammar = Grammar::load();
+        for seed in 0..seeds {
+            let Some(mut pair) = Pair::start() else { return };
+            let mut random = StdRng::seed_from_u64(seed);
+            for rule in ["<agent>", "<catalog>", "<keys>"].iter().flat_map(|rule| [rule; STEPS]) {
+                for request in grammar.expand(rule, &mut random).split(';') {
+                    println!("seed {seed}: {request}");
+                    let [consul, kvorum] = pair.send(request);
+                    let is_unknown_id = request.starts_with("PUT agent/")
+                        && kvorum.status == 404
+                        && (consul.status != 200 || request.contains("deregister"));
+                    if !is_unknown_id {
+                        kvorum.assert_matches(&consul);
+                    }
                 }
             }
         }
     }
-}
 
-#[test]
-fn bad_and_unusual_requests_get_the_listed_statuses() {
-    let Some(mut pair) = Pair::start() else { return };
-    for line in lines(include_str!("cases.txt")) {
-        println!("{line}");
-        let (statuses, request) = line.split_once(' ').unwrap();
-        let expected: [&str; 2] = statuses.split_once('/').map_or([statuses; 2], Into::into);
-        let [consul, kvorum] = pair.send(request.trim_start());
-        assert_eq!([&consul, &kvorum].map(|it| it.status.to_string()), expected, "{}", kvorum.body);
-        if matches!(statuses, "200" | "409") {
-            kvorum.assert_matches(&consul);
+    #[test]
+    fn bad_and_unusual_requests_get_the_listed_statuses() {
+        let Some(mut pair) = Pair::start() else { return };
+        for line in lines(include_str!("cases.txt")) {
+            println!("{line}");
+            let (statuses, request) = line.split_once(' ').unwrap();
+            let expected: [&str; 2] = statuses.split_once('/').map_or([statuses; 2], Into::into);
+            let [consul, kvorum] = pair.send(request.trim_start());
+            assert_eq!(
+                [&consul, &kvorum].map(|it| it.status.to_string()),
+                expected,
+                "{}",
+                kvorum.body
+            );
+            if matches!(statuses, "200" | "409") {
+                kvorum.assert_matches(&consul);
+            }
         }
     }
 }

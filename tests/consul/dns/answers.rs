@@ -16,61 +16,6 @@ use super::*;
 use crate::harness::Consul;
 
 #[test]
-fn random_catalogs_resolve_like_in_consul() {
-    let Some(consul) = Consul::start() else { return };
-    let ((_server, api, ours), theirs) = (node(&[]), Dns(consul.dns.clone()));
-    let mut random = SmallRng::seed_from_u64(1);
-    let mut pick =
-        |words: &'static str| *words.split(',').collect::<Vec<_>>().choose(&mut random).unwrap();
-    let names = "web.service,WEB.Service.DC1,db.service,a.web.service,v1.2.db.service.dc1,\
-        _web._tcp.service,_db._a.service.dc1,_web._udp.service,n1.node,n2.x.node.dc1";
-    for step in 0..120 {
-        let (node, id) = (pick("n1,N2.x,n3"), pick("1,22"));
-        let service = json!({
-            "ID": id, "Service": pick("web,Web,db"), "Port": 10 * step + 1,
-            "Address": pick(",,127.0.2.1,fd00::1,db.invalid"),
-            "Tags": [pick("a,A,b"), pick("a,v1.2")], "Weights": { "Passing": 5, "Warning": 2 },
-        });
-        let (subject, status) =
-            (pick("node,service,service"), pick("passing,passing,warning,critical"));
-        let subject = if subject == "node" { "" } else { id };
-        let check =
-            json!({ "Name": format!("c{subject}"), "ServiceID": subject, "Status": status });
-        let address = pick("127.0.2.1,127.0.2.2,fd00::2,db.invalid");
-        let (path, body) = match step % 7 {
-            6 => ("deregister", json!({ "Node": node, "ServiceID": subject })),
-            _ => (
-                "register",
-                json!({
-                    "Node": node, "Address": address, "Service": service, "Check": check,
-                }),
-            ),
-        };
-        for api in [&api, &consul.api] {
-            api.put(&format!("catalog/{path}"), &body);
-        }
-        for kind in [TYPE::A, TYPE::AAAA, TYPE::SRV].repeat(3) {
-            let name = format!("{}.consul", pick(names));
-            let ask = if step % 4 == 0 { Dns::tcp } else { Dns::udp };
-            let (ours, mut theirs) = (ask(&ours, &name, kind), ask(&theirs, &name, kind));
-            if name.contains(".node") && theirs.answers.is_empty() {
-                // Consul omits the SOA here, and for SRV does not look the node up.
-                if kind == TYPE::SRV {
-                    continue;
-                }
-                theirs.authorities.clone_from(&ours.authorities);
-            }
-            assert_eq!(ours, theirs, "{name} {kind:?} after step {step}: {body}");
-        }
-    }
-    (10..20).for_each(|host| [&api, &consul.api].into_iter().for_each(|api| register(api, host)));
-    for dns in [ours, theirs] {
-        let reply = Reply::parse(&dns.exchange(&[&query(WEB, TYPE::A)]));
-        assert_eq!((reply.answers.len(), reply.is_truncated), (3, false));
-    }
-}
-
-#[test]
 fn every_ancestor_of_a_name_exists() {
     let (_server, api, dns) = node(&["--consul-datacenter", "east"]);
     register(&api, 1);
@@ -177,4 +122,65 @@ fn the_transport_and_the_source_limit_a_reply() {
     assert_eq!(BTreeSet::from_iter(ask(Transport::Tcp, TYPE::A.into(), 0).1.answers).len(), 2000);
     let samples = (0..100).flat_map(|_| ask(from("::1"), TYPE::A.into(), 0).1.answers);
     assert!((250..=300).contains(&samples.collect::<BTreeSet<_>>().len()));
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn random_catalogs_resolve_like_in_consul() {
+        let Some(consul) = Consul::start() else { return };
+        let ((_server, api, ours), theirs) = (node(&[]), Dns(consul.dns.clone()));
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut pick = |words: &'static str| {
+            *words.split(',').collect::<Vec<_>>().choose(&mut random).unwrap()
+        };
+        let names = "web.service,WEB.Service.DC1,db.service,a.web.service,v1.2.db.service.dc1,\
+            _web._tcp.service,_db._a.service.dc1,_web._udp.service,n1.node,n2.x.node.dc1";
+        for step in 0..120 {
+            let (node, id) = (pick("n1,N2.x,n3"), pick("1,22"));
+            let service = json!({
+                "ID": id, "Service": pick("web,Web,db"), "Port": 10 * step + 1,
+                "Address": pick(",,127.0.2.1,fd00::1,db.invalid"),
+                "Tags": [pick("a,A,b"), pick("a,v1.2")], "Weights": { "Passing": 5, "Warning": 2 },
+            });
+            let (subject, status) =
+                (pick("node,service,service"), pick("passing,passing,warning,critical"));
+            let subject = if subject == "node" { "" } else { id };
+            let check =
+                json!({ "Name": format!("c{subject}"), "ServiceID": subject, "Status": status });
+            let address = pick("127.0.2.1,127.0.2.2,fd00::2,db.invalid");
+            let (path, body) = match step % 7 {
+                6 => ("deregister", json!({ "Node": node, "ServiceID": subject })),
+                _ => (
+                    "register",
+                    json!({
+                        "Node": node, "Address": address, "Service": service, "Check": check,
+                    }),
+                ),
+            };
+            for api in [&api, &consul.api] {
+                api.put(&format!("catalog/{path}"), &body);
+            }
+            for kind in [TYPE::A, TYPE::AAAA, TYPE::SRV].repeat(3) {
+                let name = format!("{}.consul", pick(names));
+                let ask = if step % 4 == 0 { Dns::tcp } else { Dns::udp };
+                let (ours, mut theirs) = (ask(&ours, &name, kind), ask(&theirs, &name, kind));
+                if name.contains(".node") && theirs.answers.is_empty() {
+                    // Consul omits the SOA here, and for SRV does not look the node up.
+                    if kind == TYPE::SRV {
+                        continue;
+                    }
+                    theirs.authorities.clone_from(&ours.authorities);
+                }
+                assert_eq!(ours, theirs, "{name} {kind:?} after step {step}: {body}");
+            }
+        }
+        (10..20)
+            .for_each(|host| [&api, &consul.api].into_iter().for_each(|api| register(api, host)));
+        for dns in [ours, theirs] {
+            let reply = Reply::parse(&dns.exchange(&[&query(WEB, TYPE::A)]));
+            assert_eq!((reply.answers.len(), reply.is_truncated), (3, false));
+        }
+    }
 }

@@ -31,28 +31,6 @@ fn a_member_answers_without_a_majority_only_once_it_has_caught_up() {
 }
 
 #[test]
-fn the_zone_is_rebuilt_when_the_journal_overflows() {
-    let (_server, api, dns) = node(&["--fsync", "never"]);
-    register(&api, 1);
-    register(&api, 2);
-    for id in (0..300).map(|id| id.to_string()) {
-        let checks = (0..16).map(|at| json!({ "Name": format!("{id}-{at}"), "ServiceID": id }));
-        let body = json!({
-            "Node": "n1", "Address": "127.0.1.1", "Service": { "ID": id, "Service": "web" },
-            "Checks": Vec::from_iter(checks),
-        });
-        api.put("catalog/register", body);
-        api.put("agent/service/register", json!({ "Name": id }));
-    }
-    api.put("catalog/deregister", json!({ "Node": "n1" }));
-    until("the scan has ended", || {
-        let answers = dns.udp(WEB, TYPE::A).answers;
-        assert_eq!(answers.last().unwrap(), "web.service.consul 127.0.1.2");
-        (answers.len() == 1).then_some(())
-    });
-}
-
-#[test]
 fn a_group_without_the_catalog_does_not_deny_that_services_exist() {
     let (mut store, api, dns) = (Store::start(&[1]), Api::at(&free_address()), Dns(free_address()));
     let flags = ["--consul-listen", &api.address, "--dns-listen", &dns.0];
@@ -86,4 +64,30 @@ fn the_service_consul_has_the_reachable_members() {
     until("all are listed", || (count("consul.service.consul", TYPE::SRV) == 3).then_some(()));
     cluster.kill(3);
     until("two are left", || (count("consul.service.consul", TYPE::SRV) == 2).then_some(()));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_zone_is_rebuilt_when_the_journal_overflows() {
+        let (_server, api, dns) = node(&["--fsync", "never"]);
+        register(&api, 1);
+        register(&api, 2);
+        for id in (0..300).map(|id| id.to_string()) {
+            let checks = (0..16).map(|at| json!({ "Name": format!("{id}-{at}"), "ServiceID": id }));
+            let body = json!({
+                "Node": "n1", "Address": "127.0.1.1", "Service": { "ID": id, "Service": "web" },
+                "Checks": Vec::from_iter(checks),
+            });
+            api.put("catalog/register", body);
+            api.put("agent/service/register", json!({ "Name": id }));
+        }
+        api.put("catalog/deregister", json!({ "Node": "n1" }));
+        until("the scan has ended", || {
+            let answers = dns.udp(WEB, TYPE::A).answers;
+            assert_eq!(answers.last().unwrap(), "web.service.consul 127.0.1.2");
+            (answers.len() == 1).then_some(())
+        });
+    }
 }

@@ -22,29 +22,6 @@ use crate::support::until;
 use workload::{QUERIES, Workload, install_snapshot, read};
 
 #[test]
-fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
-    for mut workload in Workload::all() {
-        let mut replicas = [NEWEST; 2].map(Replica::at_version);
-        for _ in 0..20 {
-            for _ in 0..100 {
-                let (before, entry) = (replicas[0].state.hash(), workload.step(&mut replicas));
-                let [one, other] = replicas.each_ref().map(|it| &it.state);
-                assert_consistent(one, &entry);
-                assert_eq!(one.hash(), other.hash(), "{entry}");
-                if entry != "expiry" {
-                    assert_eq!(one.reply, other.reply, "{entry}");
-                    assert!(!one.reply.starts_with(b"-") || one.hash() == before, "{entry}");
-                }
-            }
-            install_snapshot(&mut replicas[1].state);
-            let [one, other] = replicas.each_ref().map(|it| &it.state);
-            assert_eq!(one.hash(), one.hash_from_scratch());
-            QUERIES.iter().for_each(|path| assert_eq!(read(one, path).1, read(other, path).1));
-        }
-    }
-}
-
-#[test]
 fn random_writes_of_a_limited_user_leave_other_services_and_locks_alone() {
     let others = |state: &State| {
         let registry = &state.store.registry;
@@ -215,4 +192,31 @@ fn a_backup_for_an_earlier_release_is_refused_only_while_a_session_or_a_service_
     put("agent/service/deregister/web");
     let old = downgrade().unwrap();
     assert_eq!(["the-lock", "consul-timer", "swap:"].map(|it| old.matches(it).count()), [1, 0, 0]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_entries_keep_the_invariants_and_replay_from_snapshots() {
+        for mut workload in Workload::all() {
+            let mut replicas = [NEWEST; 2].map(Replica::at_version);
+            for _ in 0..20 {
+                for _ in 0..100 {
+                    let (before, entry) = (replicas[0].state.hash(), workload.step(&mut replicas));
+                    let [one, other] = replicas.each_ref().map(|it| &it.state);
+                    assert_consistent(one, &entry);
+                    assert_eq!(one.hash(), other.hash(), "{entry}");
+                    if entry != "expiry" {
+                        assert_eq!(one.reply, other.reply, "{entry}");
+                        assert!(!one.reply.starts_with(b"-") || one.hash() == before, "{entry}");
+                    }
+                }
+                install_snapshot(&mut replicas[1].state);
+                let [one, other] = replicas.each_ref().map(|it| &it.state);
+                assert_eq!(one.hash(), one.hash_from_scratch());
+                QUERIES.iter().for_each(|path| assert_eq!(read(one, path).1, read(other, path).1));
+            }
+        }
+    }
 }

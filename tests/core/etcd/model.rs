@@ -221,41 +221,45 @@ impl Model {
     }
 }
 
-#[test]
-fn random_requests_get_the_responses_of_the_model() {
-    for seed in 0..12 {
-        let (mut replica, rng) = (replica(), &mut SmallRng::seed_from_u64(seed));
-        let revisions = vec![Default::default(); 2];
-        let mut model = Model { revisions, compacted: -1, leases: BTreeSet::new() };
-        for step in 0..500 {
-            let mut draw = Draw { rng, revision: model.revision() };
-            let (write, range, hash) = (draw.write(), draw.range(), replica.state.hash());
-            let (reply, expected) = (replica.send(&write), model.write(&write));
-            let context = format!("seed {seed}, step {step}: {write:?}");
-            match expected {
-                Ok(response) => assert_eq!(reply, [&[0], &response[..]].concat(), "{context}"),
-                Err(error) => {
-                    assert_eq!(
-                        (reply, replica.state.hash()),
-                        (vec![error as u8], hash),
-                        "{context}"
-                    );
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_requests_get_the_responses_of_the_model() {
+        for seed in 0..12 {
+            let (mut replica, rng) = (replica(), &mut SmallRng::seed_from_u64(seed));
+            let revisions = vec![Default::default(); 2];
+            let mut model = Model { revisions, compacted: -1, leases: BTreeSet::new() };
+            for step in 0..500 {
+                let mut draw = Draw { rng, revision: model.revision() };
+                let (write, range, hash) = (draw.write(), draw.range(), replica.state.hash());
+                let (reply, expected) = (replica.send(&write), model.write(&write));
+                let context = format!("seed {seed}, step {step}: {write:?}");
+                match expected {
+                    Ok(response) => assert_eq!(reply, [&[0], &response[..]].concat(), "{context}"),
+                    Err(error) => {
+                        assert_eq!(
+                            (reply, replica.state.hash()),
+                            (vec![error as u8], hash),
+                            "{context}"
+                        );
+                    }
+                }
+                let view = replica.state.etcd();
+                assert_eq!(view.range(&range), model.attempt().range(&range), "{range:?}");
+                model.compare_history_and_leases(view);
+                if rng.random_bool(0.05) {
+                    let stats = view.stats();
+                    assert!(replica.state.index_etcd(), "{context}");
+                    assert_eq!(replica.state.etcd().stats(), stats, "{context}");
                 }
             }
-            let view = replica.state.etcd();
-            assert_eq!(view.range(&range), model.attempt().range(&range), "{range:?}");
-            model.compare_history_and_leases(view);
-            if rng.random_bool(0.05) {
-                let stats = view.stats();
-                assert!(replica.state.index_etcd(), "{context}");
-                assert_eq!(replica.state.etcd().stats(), stats, "{context}");
-            }
+            // Nothing but the current values survives a full compaction.
+            let revision = replica.put("last", "").unwrap();
+            replica.compact(revision).unwrap();
+            replica.send(&Write::Purge(PurgeRequest { count: u64::MAX, advances: false }));
+            let stats = replica.state.etcd().stats();
+            assert_eq!((stats.changes, stats.bytes), (stats.keys, stats.live_bytes));
         }
-        // Nothing but the current values survives a full compaction.
-        let revision = replica.put("last", "").unwrap();
-        replica.compact(revision).unwrap();
-        replica.send(&Write::Purge(PurgeRequest { count: u64::MAX, advances: false }));
-        let stats = replica.state.etcd().stats();
-        assert_eq!((stats.changes, stats.bytes), (stats.keys, stats.live_bytes));
     }
 }

@@ -316,22 +316,26 @@ impl World {
     }
 }
 
-#[test]
-fn all_features_together_behave_as_the_model() {
-    let seeds = std::env::var("KVORUM_FEATURES_SEEDS").map_or(SEEDS, |it| it.parse().unwrap());
-    for seed in 0..seeds {
-        let mut world = World::new(seed);
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            LIMITED_USERS.iter().for_each(|user| world.change_user(user));
-            for _ in 0..STEPS {
-                world.step();
-                world.check(seed);
-            }
-            let tier = Tier::of(&world.replica.state.store);
-            let reads = |tier: Tier<'_>| tier.status().files.reads;
-            assert!(tier.is_none_or(|tier| reads(tier) > 0), "no value was cold");
-        }));
-        let last = &world.story[world.story.len().saturating_sub(40)..];
-        assert!(result.is_ok(), "seed {seed} failed after these steps:\n{}", last.join("\n"));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn all_features_together_behave_as_the_model() {
+        let seeds = std::env::var("KVORUM_FEATURES_SEEDS").map_or(SEEDS, |it| it.parse().unwrap());
+        for seed in 0..seeds {
+            let mut world = World::new(seed);
+            let result = catch_unwind(AssertUnwindSafe(|| {
+                LIMITED_USERS.iter().for_each(|user| world.change_user(user));
+                for _ in 0..STEPS {
+                    world.step();
+                    world.check(seed);
+                }
+                let tier = Tier::of(&world.replica.state.store);
+                let reads = |tier: Tier<'_>| tier.status().files.reads;
+                assert!(tier.is_none_or(|tier| reads(tier) > 0), "no value was cold");
+            }));
+            let last = &world.story[world.story.len().saturating_sub(40)..];
+            assert!(result.is_ok(), "seed {seed} failed after these steps:\n{}", last.join("\n"));
+        }
     }
 }

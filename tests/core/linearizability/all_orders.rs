@@ -142,26 +142,30 @@ fn cas_answer(event: &Event, call: &jepsen_etcd::Call) -> jepsen_etcd::Answer {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 20_000,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+mod slow {
+    use super::*;
 
-    #[test]
-    fn register_verdicts_match_a_brute_force_search(events in random_events()) {
-        let history = random_history(&events, store_call, store_answer);
-        let operations: Vec<_> = history.operations().iter().collect();
-        let (verdict, _) = check_key(&operations, STEPS_MAX);
-        compare(&Register, &operations, &verdict)?;
-    }
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 20_000,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
 
-    #[test]
-    fn cas_register_verdicts_match_a_brute_force_search(events in random_events()) {
-        let history = random_history(&events, cas_call, cas_answer);
-        let operations: Vec<_> = history.operations().iter().collect();
-        let (verdict, _) = check(&CasRegister, &operations, STEPS_MAX);
-        compare(&CasRegister, &operations, &verdict)?;
+        #[test]
+        fn register_verdicts_match_a_brute_force_search(events in random_events()) {
+            let history = random_history(&events, store_call, store_answer);
+            let operations: Vec<_> = history.operations().iter().collect();
+            let (verdict, _) = check_key(&operations, STEPS_MAX);
+            compare(&Register, &operations, &verdict)?;
+        }
+
+        #[test]
+        fn cas_register_verdicts_match_a_brute_force_search(events in random_events()) {
+            let history = random_history(&events, cas_call, cas_answer);
+            let operations: Vec<_> = history.operations().iter().collect();
+            let (verdict, _) = check(&CasRegister, &operations, STEPS_MAX);
+            compare(&CasRegister, &operations, &verdict)?;
+        }
     }
 }

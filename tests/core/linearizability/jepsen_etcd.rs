@@ -150,28 +150,32 @@ fn verdicts(source: &str) -> Vec<(&str, bool)> {
         .collect()
 }
 
-#[test]
-fn etcd_histories_get_their_published_verdicts() {
-    let folder = package("todc-utils").join("tests/linearizability");
-    let source = std::fs::read_to_string(folder.join("etcd.rs")).expect("the verdicts");
-    let verdicts = verdicts(&source);
-    let good = verdicts.iter().filter(|(_, is_linearizable)| *is_linearizable).count();
-    assert_eq!((verdicts.len(), good), (102, 23), "not the package that is known");
-    let mut most_steps = 0;
-    for (number, is_linearizable) in verdicts {
-        let path = folder.join(format!("etcd/etcd_{number}.log"));
-        let history = read_log(&std::fs::read_to_string(path).expect("a log"));
-        assert!(history.returned_count() > 10, "log {number} has hardly a history");
-        let operations: Vec<_> = history.operations().iter().collect();
-        let (verdict, steps) = check(&CasRegister, &operations, STEPS_MAX);
-        most_steps = most_steps.max(steps);
-        match verdict {
-            Verdict::Linearizable => assert!(is_linearizable, "log {number} was called good"),
-            Verdict::NotLinearizable(example) => {
-                assert!(!is_linearizable, "log {number} was called bad: {example}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn etcd_histories_get_their_published_verdicts() {
+        let folder = package("todc-utils").join("tests/linearizability");
+        let source = std::fs::read_to_string(folder.join("etcd.rs")).expect("the verdicts");
+        let verdicts = verdicts(&source);
+        let good = verdicts.iter().filter(|(_, is_linearizable)| *is_linearizable).count();
+        assert_eq!((verdicts.len(), good), (102, 23), "not the package that is known");
+        let mut most_steps = 0;
+        for (number, is_linearizable) in verdicts {
+            let path = folder.join(format!("etcd/etcd_{number}.log"));
+            let history = read_log(&std::fs::read_to_string(path).expect("a log"));
+            assert!(history.returned_count() > 10, "log {number} has hardly a history");
+            let operations: Vec<_> = history.operations().iter().collect();
+            let (verdict, steps) = check(&CasRegister, &operations, STEPS_MAX);
+            most_steps = most_steps.max(steps);
+            match verdict {
+                Verdict::Linearizable => assert!(is_linearizable, "log {number} was called good"),
+                Verdict::NotLinearizable(example) => {
+                    assert!(!is_linearizable, "log {number} was called bad: {example}");
+                }
+                Verdict::OutOfSteps(_) => panic!("log {number} takes too many steps"),
             }
-            Verdict::OutOfSteps(_) => panic!("log {number} takes too many steps"),
         }
+        println!("at most {most_steps} steps for a history");
     }
-    println!("at most {most_steps} steps for a history");
 }

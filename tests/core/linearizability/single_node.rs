@@ -139,33 +139,38 @@ fn open_calls(history: &StoreHistory) -> usize {
     history.operations().len() - history.returned_count()
 }
 
-#[test]
-fn a_node_that_crashes_and_stalls_is_linearizable() {
-    if !strace::is_allowed() {
-        return;
-    }
-    let faults = [
-        KillWithStuckWrites,
-        Kill,
-        PauseAndKill,
-        KillAfterStuckSync,
-        Terminate,
-        PauseAndKill,
-        KillWithStuckWrites,
-        Kill,
-        KillWithStuckWrites,
-        PauseAndKill,
-        KillAfterStuckSync,
-        PauseAndKill,
-    ];
-    run_with_faults(&[], &faults);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_node_without_fsync_is_linearizable_across_process_crashes() {
-    if !strace::is_allowed() {
-        return;
+    #[test]
+    fn a_node_that_crashes_and_stalls_is_linearizable() {
+        if !strace::is_allowed() {
+            return;
+        }
+        let faults = [
+            KillWithStuckWrites,
+            Kill,
+            PauseAndKill,
+            KillAfterStuckSync,
+            Terminate,
+            PauseAndKill,
+            KillWithStuckWrites,
+            Kill,
+            KillWithStuckWrites,
+            PauseAndKill,
+            KillAfterStuckSync,
+            PauseAndKill,
+        ];
+        run_with_faults(&[], &faults);
     }
-    let faults = [PauseAndKill, KillWithStuckWrites, Kill, PauseAndKill, Terminate, PauseAndKill];
-    run_with_faults(&["--fsync", "never"], &faults);
+
+    #[test]
+    fn a_node_without_fsync_is_linearizable_across_process_crashes() {
+        if !strace::is_allowed() {
+            return;
+        }
+        let faults =
+            [PauseAndKill, KillWithStuckWrites, Kill, PauseAndKill, Terminate, PauseAndKill];
+        run_with_faults(&["--fsync", "never"], &faults);
+    }
 }

@@ -60,47 +60,6 @@ fn result(state: &State, applied: Applied) -> (Applied, String) {
     (applied, reply.escape_ascii().to_string())
 }
 
-#[test]
-fn random_entries_agree_with_their_dry_runs() {
-    let mut compared = 0;
-    for seed in 0..SEEDS {
-        let mut state = State::new(7, BOUNDS);
-        for batch in draw::log(seed).0 {
-            let (first, time) = (batch.header().first_index, batch.header().log_time);
-            let _ = for_each_entry(
-                batch.bytes(),
-                BATCH_HEADER_BYTES,
-                first,
-                &mut state,
-                |state| &state.store,
-                |state, entry| {
-                    // The node logs the writes of sessions, and those that a limit may affect.
-                    let is_tried = entry.command.session.is_none()
-                        && MemoryLimit::of(batch.bytes()).get().is_none();
-                    let dry = is_tried.then(|| dry_run(state, &entry.command, time)).flatten();
-                    let before = dry.map(|dry| (dry, live_keys(state, time)));
-                    let mut outcome = apply(state, time, entry);
-                    while state.slice.is_midway() {
-                        outcome = apply(state, time, entry);
-                    }
-                    if let Some((dry, keys)) = before {
-                        let command = entry.command;
-                        if !is_random(&command) {
-                            assert_eq!(dry, result(state, outcome.applied), "{command:?}");
-                        }
-                        let after = live_keys(state, time);
-                        let lost = Vec::from_iter(keys.iter().filter(|it| !after.contains(it)));
-                        assert!(keys == after, "{command:?} has changed {lost:?}");
-                        compared += 1;
-                    }
-                    ControlFlow::Continue(())
-                },
-            );
-        }
-    }
-    assert!(compared > 500, "only {compared} entries have changed nothing");
-}
-
 fn words_of(command: &str) -> Vec<String> {
     let mut command = command.to_owned();
     for (name, value) in [("members", "m1 m2"), ("member", "m1"), ("value", "value")] {
@@ -144,27 +103,76 @@ fn is_logged_in_vain(replica: &mut Replica, words: &[String], mode: &str) -> boo
     is_unchanged && dry.is_none()
 }
 
-#[test]
-fn every_command_agrees_with_its_dry_run_and_has_one_if_it_changes_nothing() {
-    let mut logged = BTreeSet::new();
-    for case in CASES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let commands = Vec::from_iter(case.split(" | ").next().unwrap().split(';').map(words_of));
-        for mode in ["plain", "transaction", "script"] {
-            for fixtures in ["", FIXTURES] {
-                let mut replica = Replica::at_version(NEWEST);
-                for (keys, line) in fixtures.lines().map(|it| it.split_once(": ").unwrap()) {
-                    for key in keys.split(' ').filter(|key| case.contains(key)) {
-                        assert!(!replica.call(&line.replace('@', key)).starts_with('-'), "{line}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn random_entries_agree_with_their_dry_runs() {
+        let mut compared = 0;
+        for seed in 0..SEEDS {
+            let mut state = State::new(7, BOUNDS);
+            for batch in draw::log(seed).0 {
+                let (first, time) = (batch.header().first_index, batch.header().log_time);
+                let _ = for_each_entry(
+                    batch.bytes(),
+                    BATCH_HEADER_BYTES,
+                    first,
+                    &mut state,
+                    |state| &state.store,
+                    |state, entry| {
+                        // The node logs the writes of sessions, and those that a limit may affect.
+                        let is_tried = entry.command.session.is_none()
+                            && MemoryLimit::of(batch.bytes()).get().is_none();
+                        let dry = is_tried.then(|| dry_run(state, &entry.command, time)).flatten();
+                        let before = dry.map(|dry| (dry, live_keys(state, time)));
+                        let mut outcome = apply(state, time, entry);
+                        while state.slice.is_midway() {
+                            outcome = apply(state, time, entry);
+                        }
+                        if let Some((dry, keys)) = before {
+                            let command = entry.command;
+                            if !is_random(&command) {
+                                assert_eq!(dry, result(state, outcome.applied), "{command:?}");
+                            }
+                            let after = live_keys(state, time);
+                            let lost = Vec::from_iter(keys.iter().filter(|it| !after.contains(it)));
+                            assert!(keys == after, "{command:?} has changed {lost:?}");
+                            compared += 1;
+                        }
+                        ControlFlow::Continue(())
+                    },
+                );
+            }
+        }
+        assert!(compared > 500, "only {compared} entries have changed nothing");
+    }
+
+    #[test]
+    fn every_command_agrees_with_its_dry_run_and_has_one_if_it_changes_nothing() {
+        let mut logged = BTreeSet::new();
+        for case in CASES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let commands =
+                Vec::from_iter(case.split(" | ").next().unwrap().split(';').map(words_of));
+            for mode in ["plain", "transaction", "script"] {
+                for fixtures in ["", FIXTURES] {
+                    let mut replica = Replica::at_version(NEWEST);
+                    for (keys, line) in fixtures.lines().map(|it| it.split_once(": ").unwrap()) {
+                        for key in keys.split(' ').filter(|key| case.contains(key)) {
+                            assert!(
+                                !replica.call(&line.replace('@', key)).starts_with('-'),
+                                "{line}"
+                            );
+                        }
                     }
-                }
-                // A repeated write often finds its work done.
-                for words in commands.iter().flat_map(|words| [words; 3]) {
-                    if is_logged_in_vain(&mut replica, words, mode) {
-                        logged.insert(words[0].clone());
+                    // A repeated write often finds its work done.
+                    for words in commands.iter().flat_map(|words| [words; 3]) {
+                        if is_logged_in_vain(&mut replica, words, mode) {
+                            logged.insert(words[0].clone());
+                        }
                     }
                 }
             }
         }
+        assert_eq!(Vec::from_iter(logged).join(" "), ALWAYS_LOGGED);
     }
-    assert_eq!(Vec::from_iter(logged).join(" "), ALWAYS_LOGGED);
 }

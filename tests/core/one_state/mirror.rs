@@ -101,88 +101,92 @@ impl Mirror {
     }
 }
 
-#[test]
-fn a_mirror_of_the_history_equals_the_state() {
-    let mut delivered = 0;
-    for seed in 0..SEEDS {
-        let (log, _) = draw::log(seed);
-        let rng = &mut SmallRng::seed_from_u64(seed);
-        let mut state = State::new(seed, BOUNDS);
-        state.history.set_bytes_max(usize::MAX);
-        let mut mirrors: Vec<Mirror> = Vec::new();
-        for batch in &log {
-            let (first, time) = (batch.header().first_index, batch.header().log_time);
-            state.history.follow(batch, first, BATCH_HEADER_BYTES);
-            let mirrors = &mut mirrors;
-            let _ = for_each_entry(
-                batch.bytes(),
-                BATCH_HEADER_BYTES,
-                first,
-                &mut state,
-                |state| &state.store,
-                |state, entry| {
-                    apply(state, time, entry);
-                    for mirror in mirrors.iter_mut() {
-                        if rng.random_bool(0.3) {
-                            delivered += mirror.read(state, entry.index);
-                            mirror.check(state, seed);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_mirror_of_the_history_equals_the_state() {
+        let mut delivered = 0;
+        for seed in 0..SEEDS {
+            let (log, _) = draw::log(seed);
+            let rng = &mut SmallRng::seed_from_u64(seed);
+            let mut state = State::new(seed, BOUNDS);
+            state.history.set_bytes_max(usize::MAX);
+            let mut mirrors: Vec<Mirror> = Vec::new();
+            for batch in &log {
+                let (first, time) = (batch.header().first_index, batch.header().log_time);
+                state.history.follow(batch, first, BATCH_HEADER_BYTES);
+                let mirrors = &mut mirrors;
+                let _ = for_each_entry(
+                    batch.bytes(),
+                    BATCH_HEADER_BYTES,
+                    first,
+                    &mut state,
+                    |state| &state.store,
+                    |state, entry| {
+                        apply(state, time, entry);
+                        for mirror in mirrors.iter_mut() {
+                            if rng.random_bool(0.3) {
+                                delivered += mirror.read(state, entry.index);
+                                mirror.check(state, seed);
+                            }
                         }
-                    }
-                    if mirrors.len() < 5 && rng.random_bool(0.05) {
-                        mirrors.push(Mirror::of(state, entry.index));
-                    }
-                    ControlFlow::Continue(())
-                },
-            );
+                        if mirrors.len() < 5 && rng.random_bool(0.05) {
+                            mirrors.push(Mirror::of(state, entry.index));
+                        }
+                        ControlFlow::Continue(())
+                    },
+                );
+            }
         }
+        assert!(delivered > 1000, "{delivered} events");
     }
-    assert!(delivered > 1000, "{delivered} events");
-}
 
-/// A reader never gets a partial history.
-#[test]
-fn a_reader_that_lags_beyond_the_history_is_lost() {
-    let (log, _) = draw::log(1);
-    let mut state = State::new(1, BOUNDS);
-    state.history.set_bytes_max(4000);
-    let mut first = None;
-    let mut applied = LogIndex(0);
-    for batch in &log {
-        state.history.follow(batch, batch.header().first_index, BATCH_HEADER_BYTES);
-        applied = batch.header().last_index();
-        first = first.or_else(|| state.history.position(LogIndex(0), applied));
+    /// A reader never gets a partial history.
+    #[test]
+    fn a_reader_that_lags_beyond_the_history_is_lost() {
+        let (log, _) = draw::log(1);
+        let mut state = State::new(1, BOUNDS);
+        state.history.set_bytes_max(4000);
+        let mut first = None;
+        let mut applied = LogIndex(0);
+        for batch in &log {
+            state.history.follow(batch, batch.header().first_index, BATCH_HEADER_BYTES);
+            applied = batch.header().last_index();
+            first = first.or_else(|| state.history.position(LogIndex(0), applied));
+        }
+        assert!(state.history.bytes() <= 4000 + log.last().unwrap().bytes().len());
+        let mut first = first.expect("it began there");
+        assert_eq!(state.read_history(&mut first, applied, |_| {}), Step::Lost);
+        assert_eq!(state.history.position(LogIndex(0), applied), None);
+        // The retained history is readable from its first entry.
+        let oldest = (0..applied.0)
+            .find(|delivered| state.history.position(LogIndex(*delivered), applied).is_some());
+        let mut position = state.history.position(LogIndex(oldest.unwrap()), applied).unwrap();
+        assert_eq!(state.read_history(&mut position, applied, |_| {}), Step::Entry);
+        assert_eq!(position.delivered(), LogIndex(oldest.unwrap() + 1));
+        // The state is replaced.
+        let mut end = state.history.position(applied, applied).unwrap();
+        state.history = state.history.restarted();
+        assert_eq!(state.read_history(&mut end, applied, |_| {}), Step::Lost);
     }
-    assert!(state.history.bytes() <= 4000 + log.last().unwrap().bytes().len());
-    let mut first = first.expect("it began there");
-    assert_eq!(state.read_history(&mut first, applied, |_| {}), Step::Lost);
-    assert_eq!(state.history.position(LogIndex(0), applied), None);
-    // The retained history is readable from its first entry.
-    let oldest = (0..applied.0)
-        .find(|delivered| state.history.position(LogIndex(*delivered), applied).is_some());
-    let mut position = state.history.position(LogIndex(oldest.unwrap()), applied).unwrap();
-    assert_eq!(state.read_history(&mut position, applied, |_| {}), Step::Entry);
-    assert_eq!(position.delivered(), LogIndex(oldest.unwrap() + 1));
-    // The state is replaced.
-    let mut end = state.history.position(applied, applied).unwrap();
-    state.history = state.history.restarted();
-    assert_eq!(state.read_history(&mut end, applied, |_| {}), Step::Lost);
-}
 
-#[test]
-fn old_history_is_dropped() {
-    let (log, _) = draw::log(1);
-    let time = |batch: &Batch| batch.header().log_time.0;
-    let last = log.last().unwrap();
-    let ms = (time(last) - time(&log[0])) / 2;
-    let mut state = State::new(1, BOUNDS);
-    state.history.set_bytes_max(usize::MAX);
-    state.history.set_ms_max(Some(ms));
-    for batch in &log {
-        state.history.follow(batch, batch.header().first_index, BATCH_HEADER_BYTES);
+    #[test]
+    fn old_history_is_dropped() {
+        let (log, _) = draw::log(1);
+        let time = |batch: &Batch| batch.header().log_time.0;
+        let last = log.last().unwrap();
+        let ms = (time(last) - time(&log[0])) / 2;
+        let mut state = State::new(1, BOUNDS);
+        state.history.set_bytes_max(usize::MAX);
+        state.history.set_ms_max(Some(ms));
+        for batch in &log {
+            state.history.follow(batch, batch.header().first_index, BATCH_HEADER_BYTES);
+        }
+        let kept = log.iter().find(|batch| time(last) - time(batch) <= ms).unwrap();
+        let (first, applied) = (kept.header().first_index.0, last.header().last_index());
+        assert!(first > 2, "all is young");
+        assert!(state.history.position(LogIndex(first - 1), applied).is_some());
+        assert_eq!(state.history.position(LogIndex(first - 2), applied), None);
     }
-    let kept = log.iter().find(|batch| time(last) - time(batch) <= ms).unwrap();
-    let (first, applied) = (kept.header().first_index.0, last.header().last_index());
-    assert!(first > 2, "all is young");
-    assert!(state.history.position(LogIndex(first - 1), applied).is_some());
-    assert_eq!(state.history.position(LogIndex(first - 2), applied), None);
 }

@@ -229,39 +229,43 @@ fn replay_from(mut state: State, log: &[Batch], expected: &[(Seen, Vec<u8>)], rn
     }
 }
 
-#[test]
-fn the_same_entries_make_the_same_state() {
-    for seed in 0..SEEDS {
-        let (log, expected) = draw::log(seed);
-        replay(&log, &expected, seed);
-    }
-}
+mod slow {
+    use super::*;
 
-/// GET, SET and DELETE have a short form for database 0, wherever its keys are.
-#[test]
-fn short_forms_follow_a_swap_of_databases() {
-    let mut state = State::new(7, BOUNDS);
-    let (set, delete) = (Op::Set { key: b"k", value: b"2" }, Op::Delete { key: b"k" });
-    let mut swap = Vec::new();
-    Call::encode(0, [&b"SWAPDB"[..], b"0", b"1"].into_iter(), &mut swap);
-    let swap = Op::Call(Call::written(&swap));
-    let mut crc = 0;
-    let mut run = |first: u64, ops: &[Op<'_>]| {
-        let mut builder = BatchBuilder::new(LogIndex(first));
-        ops.iter().for_each(|op| {
-            builder.push(&Command::new(*op));
-        });
-        let batch = builder.seal(Term(1), LogTimeMs(first), crc).unwrap();
-        crc = batch.header().crc;
-        let mut outcomes = Vec::new();
-        execute(&mut state, &batch, |seen, _| outcomes.push(seen.outcome.applied));
-        (outcomes, state.get(b"k").map(|(version, _)| version))
-    };
-    let raise = Op::Raise { version: 2, secret: &[7; 16] };
-    assert_eq!(run(1, &[raise, set, swap]).1, None, "it is in database 1");
-    let (outcomes, found) = run(4, &[delete, set, delete, set]);
-    assert_eq!(outcomes[0], Applied::Deleted(0));
-    assert_eq!(outcomes[2], Applied::Deleted(1));
-    assert_eq!(found, Some(LogIndex(7)));
-    assert_eq!(run(8, &[swap]).1, Some(LogIndex(2)), "it is back");
+    #[test]
+    fn the_same_entries_make_the_same_state() {
+        for seed in 0..SEEDS {
+            let (log, expected) = draw::log(seed);
+            replay(&log, &expected, seed);
+        }
+    }
+
+    /// GET, SET and DELETE have a short form for database 0, wherever its keys are.
+    #[test]
+    fn short_forms_follow_a_swap_of_databases() {
+        let mut state = State::new(7, BOUNDS);
+        let (set, delete) = (Op::Set { key: b"k", value: b"2" }, Op::Delete { key: b"k" });
+        let mut swap = Vec::new();
+        Call::encode(0, [&b"SWAPDB"[..], b"0", b"1"].into_iter(), &mut swap);
+        let swap = Op::Call(Call::written(&swap));
+        let mut crc = 0;
+        let mut run = |first: u64, ops: &[Op<'_>]| {
+            let mut builder = BatchBuilder::new(LogIndex(first));
+            ops.iter().for_each(|op| {
+                builder.push(&Command::new(*op));
+            });
+            let batch = builder.seal(Term(1), LogTimeMs(first), crc).unwrap();
+            crc = batch.header().crc;
+            let mut outcomes = Vec::new();
+            execute(&mut state, &batch, |seen, _| outcomes.push(seen.outcome.applied));
+            (outcomes, state.get(b"k").map(|(version, _)| version))
+        };
+        let raise = Op::Raise { version: 2, secret: &[7; 16] };
+        assert_eq!(run(1, &[raise, set, swap]).1, None, "it is in database 1");
+        let (outcomes, found) = run(4, &[delete, set, delete, set]);
+        assert_eq!(outcomes[0], Applied::Deleted(0));
+        assert_eq!(outcomes[2], Applied::Deleted(1));
+        assert_eq!(found, Some(LogIndex(7)));
+        assert_eq!(run(8, &[swap]).1, Some(LogIndex(2)), "it is back");
+    }
 }

@@ -62,17 +62,6 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
 ];
 
-#[test]
-fn known_attacks_get_a_reply() {
-    for version in COMMANDS..=NEWEST {
-        let mut node = Node::of_version(version, 1);
-        for (name, script, expected) in CASES {
-            let reply = node.call(&["EVAL", script, "0"]);
-            assert!(reply.contains(expected), "{name}, version {version}: {reply:.200}");
-        }
-    }
-}
-
 /// CVE-2025-46818 and CVE-2022-24735.
 #[test]
 fn libraries_and_metatables_are_read_only_from_version_4_on() {
@@ -96,4 +85,19 @@ fn libraries_and_metatables_are_read_only_from_version_4_on() {
     assert_eq!(node.call(&["EVAL", script, "0"]), r":3\r\n");
     let script = "string.len = 7 return string.len";
     assert_eq!(Node::of_version(COUNTED_LOOPS, 1).call(&["EVAL", script, "0"]), r":7\r\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn known_attacks_get_a_reply() {
+        for version in COMMANDS..=NEWEST {
+            let mut node = Node::of_version(version, 1);
+            for (name, script, expected) in CASES {
+                let reply = node.call(&["EVAL", script, "0"]);
+                assert!(reply.contains(expected), "{name}, version {version}: {reply:.200}");
+            }
+        }
+    }
 }

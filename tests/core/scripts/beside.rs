@@ -117,24 +117,28 @@ fn commands_about_scripts_answer_as_in_redis() {
     report(&differences);
 }
 
-#[test]
-fn random_programs_behave_as_in_redis() {
-    let mut both = Both::start();
-    let requested = std::env::var("BESIDE_REDIS_SCRIPTS").ok();
-    let programs = requested.map_or(PROGRAMS, |requested| requested.parse().expect("a number"));
-    let mut differences = Vec::new();
-    for seed in 0..programs {
-        let program = draw::program(&mut SmallRng::seed_from_u64(seed));
-        let command = [&b"EVAL"[..], program.as_bytes(), b"2", b"one", b"two", b"first", b"2"];
-        let difference = both.differ(&command);
-        let difference = difference.or_else(|| both.differ(&[b"MGET", b"one", b"two"]));
-        if let Some(difference) = difference {
-            differences.push(format!("program {seed}:\n{program}\n{difference}"));
-            both.clear();
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_programs_behave_as_in_redis() {
+        let mut both = Both::start();
+        let requested = std::env::var("BESIDE_REDIS_SCRIPTS").ok();
+        let programs = requested.map_or(PROGRAMS, |requested| requested.parse().expect("a number"));
+        let mut differences = Vec::new();
+        for seed in 0..programs {
+            let program = draw::program(&mut SmallRng::seed_from_u64(seed));
+            let command = [&b"EVAL"[..], program.as_bytes(), b"2", b"one", b"two", b"first", b"2"];
+            let difference = both.differ(&command);
+            let difference = difference.or_else(|| both.differ(&[b"MGET", b"one", b"two"]));
+            if let Some(difference) = difference {
+                differences.push(format!("program {seed}:\n{program}\n{difference}"));
+                both.clear();
+            }
+            if seed % 50 == 0 {
+                both.clear();
+            }
         }
-        if seed % 50 == 0 {
-            both.clear();
-        }
+        report(&differences);
     }
-    report(&differences);
 }

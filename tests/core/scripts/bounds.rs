@@ -7,34 +7,6 @@ use super::node::Node;
 
 const OVER: &str = "-ERR the script is over the limits";
 
-/// Each script would allocate gigabytes within the highest step limit.
-#[test]
-fn buffers_outside_the_arena_are_bounded() {
-    let mut node = Node::new(1);
-    node.set_steps_max(*SCRIPT_STEPS_RANGE.end());
-    let start = "local s, t = ('x'):rep(1e7), {} for i = 1, 300 do t[i] = s end";
-    for rest in [
-        "s:rep(300)",
-        "table.concat(t)",
-        &format!("return s{}", " .. s".repeat(150)),
-        "cmsgpack.pack(t)",
-        "struct.pack(('s'):rep(300), unpack(t))",
-        "('x'):rep(300):gsub('.', function() return s end)",
-        "load(function() return table.remove(t) end)",
-        "redis.call('PING', unpack(t))",
-        "for i = 1, 300 do t[i] = {verbatim_string = {format = 'txt', string = s}} end return t",
-    ] {
-        let reply = node.call(&["EVAL", &format!("{start}; {rest}"), "0"]);
-        assert!(reply.starts_with(OVER), "{rest}: {reply:.200}");
-    }
-    let library = "#!lua name=long
-        local s = ('x'):rep(1e7)
-        for i = 1, 300 do
-            redis.register_function{function_name = 'f' .. i, callback = s.len, description = s}
-        end";
-    assert!(node.call(&["FUNCTION", "LOAD", library]).starts_with(OVER));
-}
-
 /// The deepest recursions of C and Rust, on top of each other, fit in half of a node's stack.
 #[test]
 fn nested_recursions_fit_on_the_stack() {
@@ -99,4 +71,37 @@ fn setresp_while_a_library_loads_has_no_effect_on_calls() {
         redis.register_function('f', function() return type(redis.call('GET', 'k')) end)";
     node.call(&["FUNCTION", "LOAD", library]);
     assert_eq!([(); 2].map(|()| node.call(&["FCALL", "f", "0"])), [r"$7\r\nboolean\r\n"; 2]);
+}
+
+mod slow {
+    use super::*;
+
+    /// Each script would allocate gigabytes within the highest step limit.
+    #[test]
+    fn buffers_outside_the_arena_are_bounded() {
+        let mut node = Node::new(1);
+        node.set_steps_max(*SCRIPT_STEPS_RANGE.end());
+        let start = "local s, t = ('x'):rep(1e7), {} for i = 1, 300 do t[i] = s end";
+        for rest in [
+            "s:rep(300)",
+            "table.concat(t)",
+            &format!("return s{}", " .. s".repeat(150)),
+            "cmsgpack.pack(t)",
+            "struct.pack(('s'):rep(300), unpack(t))",
+            "('x'):rep(300):gsub('.', function() return s end)",
+            "load(function() return table.remove(t) end)",
+            "redis.call('PING', unpack(t))",
+            "for i = 1, 300 do t[i] = {verbatim_string = {format = 'txt', string = s}} end \
+             return t",
+        ] {
+            let reply = node.call(&["EVAL", &format!("{start}; {rest}"), "0"]);
+            assert!(reply.starts_with(OVER), "{rest}: {reply:.200}");
+        }
+        let library = "#!lua name=long
+        local s = ('x'):rep(1e7)
+        for i = 1, 300 do
+            redis.register_function{function_name = 'f' .. i, callback = s.len, description = s}
+        end";
+        assert!(node.call(&["FUNCTION", "LOAD", library]).starts_with(OVER));
+    }
 }

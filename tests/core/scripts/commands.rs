@@ -22,30 +22,6 @@ fn fill(node: &mut Node, database: u8, prefix: &str, count: usize) {
 }
 
 #[test]
-fn the_default_limit_lets_a_script_delete_50000_keys_by_prefix() {
-    let by_keys = "local n = 0
-        for _, k in ipairs(redis.call('KEYS', 'view:*')) do n = n + redis.call('DEL', k) end
-        return n";
-    let by_scan = "local at, n = '0', 0
-        repeat
-            local page = redis.call('SCAN', at, 'MATCH', 'view:*', 'COUNT', 1000)
-            at = page[1]
-            if #page[2] > 0 then n = n + redis.call('UNLINK', unpack(page[2])) end
-        until at == '0'
-        return n";
-    let mut node = Node::new(1);
-    node.set_steps_max(SCRIPT_STEPS_DEFAULT);
-    fill(&mut node, 0, "other", 10_000);
-    for script in [by_keys, by_scan] {
-        fill(&mut node, 0, "view", 50_000);
-        let before = node.state.script_steps();
-        assert_eq!(eval(&mut node, script), r":50000\r\n");
-        let steps = node.state.script_steps() - before;
-        assert!(steps * 10 < SCRIPT_STEPS_DEFAULT.unsigned_abs(), "ten times as many fit: {steps}");
-    }
-}
-
-#[test]
 fn scan_pages_honour_count_and_are_equal_on_all_nodes() {
     let page = "local page = redis.call('SCAN', ARGV[1], 'COUNT', 7)
         return page[1] .. ' ' .. table.concat(page[2], ' ')";
@@ -113,22 +89,6 @@ fn randomkey_varies_and_is_equal_on_all_nodes() {
 }
 
 #[test]
-fn passing_over_the_keys_of_other_databases_is_counted() {
-    let mut node = Node::new(1);
-    fill(&mut node, 1, "other", 20_000);
-    node.call(&["SET", "only", "v"]);
-    for (name, command) in [
-        ("EVAL", "'KEYS', '*'"),
-        ("EVAL_RO", "'KEYS', '*'"),
-        ("EVAL_RO", "'SCAN', 0"),
-        ("EVAL_RO", "'RANDOMKEY'"),
-    ] {
-        let script = format!("for i = 1, 500 do redis.call({command}) end");
-        assert!(node.call(&[name, &script, "0"]).starts_with(OVER), "{name} {command}");
-    }
-}
-
-#[test]
 fn the_step_limit_is_a_setting_of_cluster_version_4() {
     let (mut node, script) = (Node::new(1), "for i = 1, 200000 do end return 1");
     assert_eq!(eval(&mut node, script), r":1\r\n");
@@ -145,15 +105,6 @@ fn the_step_limit_is_a_setting_of_cluster_version_4() {
     let reply = old.call(&["CONFIG", "REPLICATE", "script-steps-max", "100000"]);
     assert!(reply.starts_with("-ERR unknown subcommand"), "{reply}");
     assert_eq!(eval(&mut old, script), r":1\r\n");
-}
-
-#[test]
-fn a_script_that_writes_too_much_applies_nothing() {
-    let mut node = Node::new(1);
-    node.set_steps_max(SCRIPT_STEPS_DEFAULT);
-    let script = "for i = 1, 130 do redis.call('SETRANGE', 'k' .. i, 4 * 2 ^ 20, 'x') end";
-    assert!(eval(&mut node, script).starts_with(OVER));
-    assert_eq!(node.call(&["DBSIZE"]), r":0\r\n");
 }
 
 #[test]
@@ -231,4 +182,60 @@ fn replies_and_steps_do_not_depend_on_when_the_key_index_was_built() {
     });
     assert!(early.0.contains("new:"), "{}", early.0);
     assert_eq!(early, late);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_default_limit_lets_a_script_delete_50000_keys_by_prefix() {
+        let by_keys = "local n = 0
+        for _, k in ipairs(redis.call('KEYS', 'view:*')) do n = n + redis.call('DEL', k) end
+        return n";
+        let by_scan = "local at, n = '0', 0
+        repeat
+            local page = redis.call('SCAN', at, 'MATCH', 'view:*', 'COUNT', 1000)
+            at = page[1]
+            if #page[2] > 0 then n = n + redis.call('UNLINK', unpack(page[2])) end
+        until at == '0'
+        return n";
+        let mut node = Node::new(1);
+        node.set_steps_max(SCRIPT_STEPS_DEFAULT);
+        fill(&mut node, 0, "other", 10_000);
+        for script in [by_keys, by_scan] {
+            fill(&mut node, 0, "view", 50_000);
+            let before = node.state.script_steps();
+            assert_eq!(eval(&mut node, script), r":50000\r\n");
+            let steps = node.state.script_steps() - before;
+            assert!(
+                steps * 10 < SCRIPT_STEPS_DEFAULT.unsigned_abs(),
+                "ten times as many fit: {steps}"
+            );
+        }
+    }
+
+    #[test]
+    fn passing_over_the_keys_of_other_databases_is_counted() {
+        let mut node = Node::new(1);
+        fill(&mut node, 1, "other", 20_000);
+        node.call(&["SET", "only", "v"]);
+        for (name, command) in [
+            ("EVAL", "'KEYS', '*'"),
+            ("EVAL_RO", "'KEYS', '*'"),
+            ("EVAL_RO", "'SCAN', 0"),
+            ("EVAL_RO", "'RANDOMKEY'"),
+        ] {
+            let script = format!("for i = 1, 500 do redis.call({command}) end");
+            assert!(node.call(&[name, &script, "0"]).starts_with(OVER), "{name} {command}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_writes_too_much_applies_nothing() {
+        let mut node = Node::new(1);
+        node.set_steps_max(SCRIPT_STEPS_DEFAULT);
+        let script = "for i = 1, 130 do redis.call('SETRANGE', 'k' .. i, 4 * 2 ^ 20, 'x') end";
+        assert!(eval(&mut node, script).starts_with(OVER));
+        assert_eq!(node.call(&["DBSIZE"]), r":0\r\n");
+    }
 }

@@ -78,28 +78,6 @@ const HOSTILE: &[&str] = &[
 ];
 
 #[test]
-fn every_hostile_script_is_aborted_without_effect() {
-    let mut node = Node::new(1);
-    node.call(&["MSET", "k", "v", "other", "1"]);
-    let before = node.state.hash();
-    for script in HOSTILE {
-        let script = format!(
-            "redis.call('SET', 'k', 'x') redis.call('DEL', 'other') redis.call('FLUSHALL') {script}"
-        );
-        let began = std::time::Instant::now();
-        let reply = node.call(&["EVAL_RO", "return 1", "0"]);
-        assert_eq!(reply, r":1\r\n");
-        let reply = node.call(&["EVAL", &script, "0"]);
-        println!("{:?} {}", began.elapsed(), &script[86..]);
-        assert!(reply.starts_with("-ERR the script is over the limits"), "{script}: {reply}");
-        assert_eq!(node.call(&["MGET", "k", "other"]), r"*2\r\n$1\r\nv\r\n$1\r\n1\r\n", "{script}");
-        // The script itself is kept, as in Redis.
-        node.call(&["SCRIPT", "FLUSH"]);
-        assert_eq!(node.state.hash(), before, "{script}");
-    }
-}
-
-#[test]
 fn deep_nesting_does_not_overflow_the_stack() {
     let mut node = Node::new(1);
     for script in [
@@ -155,4 +133,35 @@ fn functions_that_escape_the_sandbox_are_absent() {
     // Crafted bytecode could escape the sandbox.
     let script = "return loadstring(string.dump(function() end))";
     assert_eq!(node.call(&["EVAL", script, "0"]), r"$-1\r\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_hostile_script_is_aborted_without_effect() {
+        let mut node = Node::new(1);
+        node.call(&["MSET", "k", "v", "other", "1"]);
+        let before = node.state.hash();
+        for script in HOSTILE {
+            let script = format!(
+                "redis.call('SET', 'k', 'x') redis.call('DEL', 'other') redis.call('FLUSHALL') \
+                 {script}"
+            );
+            let began = std::time::Instant::now();
+            let reply = node.call(&["EVAL_RO", "return 1", "0"]);
+            assert_eq!(reply, r":1\r\n");
+            let reply = node.call(&["EVAL", &script, "0"]);
+            println!("{:?} {}", began.elapsed(), &script[86..]);
+            assert!(reply.starts_with("-ERR the script is over the limits"), "{script}: {reply}");
+            assert_eq!(
+                node.call(&["MGET", "k", "other"]),
+                r"*2\r\n$1\r\nv\r\n$1\r\n1\r\n",
+                "{script}"
+            );
+            // The script itself is kept, as in Redis.
+            node.call(&["SCRIPT", "FLUSH"]);
+            assert_eq!(node.state.hash(), before, "{script}");
+        }
+    }
 }

@@ -10,29 +10,6 @@ use super::node::Node;
 
 const EXPECTED: &str = include_str!("machines.txt");
 
-#[test]
-fn this_machine_computes_the_released_results() {
-    for version in COMMANDS..=NEWEST {
-        let command = [&b"EVAL"[..], include_bytes!("machines.lua"), b"0"];
-        let reply = String::from_utf8(Node::of_version(version, 1).ask(&command)).unwrap();
-        compare(reply.split("\r\n").nth(2).unwrap_or(&reply));
-    }
-}
-
-/// The two builds differ in both the processor and the C library.
-#[test]
-fn the_c_part_agrees_on_aarch64_and_with_musl() {
-    let [aarch64, musl] = std::thread::scope(|scope| {
-        [("aarch64-linux-gnu-gcc", "qemu-aarch64"), ("musl-gcc", "env")]
-            .map(|(compiler, runner)| scope.spawn(move || build_and_run(compiler, runner)))
-            .map(|build| build.join().unwrap())
-    });
-    let [aarch64, musl] = [&aarch64, &musl].map(|output| output.split_once("--\n").unwrap());
-    compare(aarch64.0);
-    compare(musl.0);
-    assert_eq!(aarch64.1, musl.1, "table order, steps and allocations");
-}
-
 fn compare(results: &str) {
     results.lines().zip(EXPECTED.lines()).for_each(|(found, line)| assert_eq!(found, line));
     assert_eq!(results, EXPECTED);
@@ -63,4 +40,31 @@ fn output_of(command: &mut Command) -> String {
     });
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn this_machine_computes_the_released_results() {
+        for version in COMMANDS..=NEWEST {
+            let command = [&b"EVAL"[..], include_bytes!("machines.lua"), b"0"];
+            let reply = String::from_utf8(Node::of_version(version, 1).ask(&command)).unwrap();
+            compare(reply.split("\r\n").nth(2).unwrap_or(&reply));
+        }
+    }
+
+    /// The two builds differ in both the processor and the C library.
+    #[test]
+    fn the_c_part_agrees_on_aarch64_and_with_musl() {
+        let [aarch64, musl] = std::thread::scope(|scope| {
+            [("aarch64-linux-gnu-gcc", "qemu-aarch64"), ("musl-gcc", "env")]
+                .map(|(compiler, runner)| scope.spawn(move || build_and_run(compiler, runner)))
+                .map(|build| build.join().unwrap())
+        });
+        let [aarch64, musl] = [&aarch64, &musl].map(|output| output.split_once("--\n").unwrap());
+        compare(aarch64.0);
+        compare(musl.0);
+        assert_eq!(aarch64.1, musl.1, "table order, steps and allocations");
+    }
 }

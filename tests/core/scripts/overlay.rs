@@ -51,20 +51,6 @@ fn large_strings_change_as_with_single_commands_or_not_at_all() {
     change_as_with_single_commands_or_not_at_all(&edits);
 }
 
-#[test]
-fn filters_and_documents_change_as_with_single_commands_or_not_at_all() {
-    // The first layer is long enough for a draft, and full after a few commands.
-    change_as_with_single_commands_or_not_at_all(&[
-        "BF.INSERT K CAPACITY 24 ERROR 1e-300 EXPANSION 1 ITEMS N N N N N N N N N",
-        "BF.INSERT K CAPACITY 20000 ITEMS N",
-        "BF.LOADCHUNK K N N",
-        "BF.MEXISTS K N N",
-        "PEXPIREAT K 1800000000000",
-        "JSON.SET K $ []",
-        "JSON.ARRAPPEND K . N",
-    ]);
-}
-
 fn change_as_with_single_commands_or_not_at_all(edits: &[&str]) {
     let others =
         ["RENAME K K", "COPY K K REPLACE", "MOVE K 1", "SWAPDB 0 1", "DEL K", "FLUSHDB", "SET K N"];
@@ -183,5 +169,23 @@ fn list_has_the_same_pages_and_steps_with_and_without_an_index() {
         while indexed.state.store.needs_maintenance() {
             indexed.state.store.do_maintenance();
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn filters_and_documents_change_as_with_single_commands_or_not_at_all() {
+        // The first layer is long enough for a draft, and full after a few commands.
+        change_as_with_single_commands_or_not_at_all(&[
+            "BF.INSERT K CAPACITY 24 ERROR 1e-300 EXPANSION 1 ITEMS N N N N N N N N N",
+            "BF.INSERT K CAPACITY 20000 ITEMS N",
+            "BF.LOADCHUNK K N N",
+            "BF.MEXISTS K N N",
+            "PEXPIREAT K 1800000000000",
+            "JSON.SET K $ []",
+            "JSON.ARRAPPEND K . N",
+        ]);
     }
 }

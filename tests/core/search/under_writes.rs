@@ -284,12 +284,16 @@ fn run(kind: Kind) {
     }
 }
 
-#[test]
-fn searches_of_hashes_agree_with_a_scan() {
-    run(Kind::Hash);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn searches_of_json_documents_agree_with_a_scan() {
-    run(Kind::Json);
+    #[test]
+    fn searches_of_hashes_agree_with_a_scan() {
+        run(Kind::Hash);
+    }
+
+    #[test]
+    fn searches_of_json_documents_agree_with_a_scan() {
+        run(Kind::Json);
+    }
 }

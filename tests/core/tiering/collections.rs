@@ -83,23 +83,6 @@ fn nine_tenths_of_small_collections_with_long_elements_leave_the_memory() {
 }
 
 #[test]
-fn the_fields_of_cold_hashes_expire() {
-    for len in [60, 2000] {
-        let (mut node, keys) = (Node::empty(), 0..10_000_000 / (8 * len));
-        for key in keys.clone() {
-            let fields = (0..8).map(|field| format!(" f{field} {}", text(key, len)));
-            node.call(&format!("HSET {key}{}", String::from_iter(fields)));
-            node.call(&format!("HEXPIRE {key} 10 FIELDS 1 f0"));
-        }
-        assert!(node.tier().status().cold_bytes > 0);
-        node.replica.time_ms += 10_000;
-        keys.step_by(50).for_each(|key| assert_eq!(node.call(&format!("HLEN {key}")), ":7"));
-        assert_eq!(node.files.statistics().blocking_reads, 0);
-        node.assert_nothing_remains();
-    }
-}
-
-#[test]
 fn a_new_expiry_time_reads_no_value() {
     let mut node = Node::loaded();
     let [first, second] = node.absent();
@@ -140,12 +123,6 @@ fn drains(len: usize, push: &str, pop: &str) {
 }
 
 #[test]
-fn a_list_of_ten_times_the_limit_drains_from_either_end() {
-    drains(2000, "LPUSH list", "RPOP list 50");
-    drains(150, "RPUSH list", "LPOP list 50");
-}
-
-#[test]
 fn a_stream_of_ten_times_the_limit_drains_through_a_group() {
     let pop = "XREADGROUP GROUP group consumer COUNT 50 NOACK STREAMS stream >";
     drains(1000, "XADD stream * data", pop);
@@ -174,45 +151,12 @@ fn copies_of_a_backlog_share_its_pages_through_compactions() {
 }
 
 #[test]
-fn many_short_backlogs_and_sparse_streams_keep_the_limit() {
-    let mut node = Node::empty();
-    for at in 0..12_000 {
-        node.call(&format!("LPUSH list:{} {}", at % 60, text(at, 500)));
-        node.call(&format!("XADD stream {} data {}", at + 1, text(at, 500)));
-    }
-    for at in (1..=12_000).filter(|at| at % 100 != 0) {
-        node.call(&format!("XDEL stream {at}"));
-    }
-    assert_eq!(node.call("XLEN stream"), ":120");
-    node.assert_bounded();
-    node.assert_nothing_remains();
-}
-
-#[test]
 fn a_script_does_not_keep_all_the_collections_that_it_reads() {
     let mut node = Node::empty();
     (0..1000).for_each(|key| _ = node.call(&format!("HSET {key} field {}", text(key, 50_000))));
     let script = "local\tn=0;for\tkey=0,999\tdo\tn=n+redis.call('hlen',key)end;return\tn";
     assert_eq!(node.replica.call(&format!("EVAL {script} 0")), ":1000");
     assert!(node.resident_bytes() < 24 << 20, "{}", node.resident_bytes());
-}
-
-#[test]
-fn a_write_to_every_page_does_not_load_the_backlog() {
-    let script = "EVAL for\tat=0,5999,4\tdo\tredis.call('lset','list',at,'new')end;return\t1500 0";
-    for line in ["LREM list 0 mark", script] {
-        let mut node = Node::empty();
-        for at in 0..1500 {
-            node.call(&format!("RPUSH list mark {0} {0} {0}", text(at, 16_000)));
-        }
-        assert_eq!(node.replica.call(line), ":1500");
-        let list = node.replica.state.store.item(0, b"list").unwrap().large().unwrap();
-        let backlog = list.backlog().unwrap();
-        assert!(backlog.total().bytes - backlog.paged().bytes < 12 << 20, "{line}");
-        assert!(node.files.unwritten_bytes() < 8 << 20);
-        assert!(node.call("LINDEX list -1").ends_with(&text(1499, 16_000)));
-        node.assert_nothing_remains();
-    }
 }
 
 #[test]
@@ -231,4 +175,65 @@ fn a_later_watch_gets_the_cold_value_of_an_expire() {
         }
     });
     assert_eq!(values, [super::value(key)]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_fields_of_cold_hashes_expire() {
+        for len in [60, 2000] {
+            let (mut node, keys) = (Node::empty(), 0..10_000_000 / (8 * len));
+            for key in keys.clone() {
+                let fields = (0..8).map(|field| format!(" f{field} {}", text(key, len)));
+                node.call(&format!("HSET {key}{}", String::from_iter(fields)));
+                node.call(&format!("HEXPIRE {key} 10 FIELDS 1 f0"));
+            }
+            assert!(node.tier().status().cold_bytes > 0);
+            node.replica.time_ms += 10_000;
+            keys.step_by(50).for_each(|key| assert_eq!(node.call(&format!("HLEN {key}")), ":7"));
+            assert_eq!(node.files.statistics().blocking_reads, 0);
+            node.assert_nothing_remains();
+        }
+    }
+
+    #[test]
+    fn a_list_of_ten_times_the_limit_drains_from_either_end() {
+        drains(2000, "LPUSH list", "RPOP list 50");
+        drains(150, "RPUSH list", "LPOP list 50");
+    }
+
+    #[test]
+    fn many_short_backlogs_and_sparse_streams_keep_the_limit() {
+        let mut node = Node::empty();
+        for at in 0..12_000 {
+            node.call(&format!("LPUSH list:{} {}", at % 60, text(at, 500)));
+            node.call(&format!("XADD stream {} data {}", at + 1, text(at, 500)));
+        }
+        for at in (1..=12_000).filter(|at| at % 100 != 0) {
+            node.call(&format!("XDEL stream {at}"));
+        }
+        assert_eq!(node.call("XLEN stream"), ":120");
+        node.assert_bounded();
+        node.assert_nothing_remains();
+    }
+
+    #[test]
+    fn a_write_to_every_page_does_not_load_the_backlog() {
+        let script =
+            "EVAL for\tat=0,5999,4\tdo\tredis.call('lset','list',at,'new')end;return\t1500 0";
+        for line in ["LREM list 0 mark", script] {
+            let mut node = Node::empty();
+            for at in 0..1500 {
+                node.call(&format!("RPUSH list mark {0} {0} {0}", text(at, 16_000)));
+            }
+            assert_eq!(node.replica.call(line), ":1500");
+            let list = node.replica.state.store.item(0, b"list").unwrap().large().unwrap();
+            let backlog = list.backlog().unwrap();
+            assert!(backlog.total().bytes - backlog.paged().bytes < 12 << 20, "{line}");
+            assert!(node.files.unwritten_bytes() < 8 << 20);
+            assert!(node.call("LINDEX list -1").ends_with(&text(1499, 16_000)));
+            node.assert_nothing_remains();
+        }
+    }
 }

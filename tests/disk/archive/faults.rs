@@ -34,52 +34,6 @@ fn assert_reaches(archive: &MemoryDisk, last: u64) {
 }
 
 #[test]
-fn a_crash_at_any_point_loses_nothing_that_was_reported_and_leaves_no_gap() {
-    for crash_at in 1.. {
-        let (mut node, archive) = (Node::new(), MemoryDisk::new());
-        archive.crash_at(crash_at);
-        if !work(&mut node, &archive, crash_at) {
-            return assert!(crash_at > 50, "{crash_at}");
-        }
-        let reported = node.progress.restorable.index.0;
-        node.write(1);
-        for loss in Loss::EACH {
-            let image = archive.after_power_cut(loss, crash_at);
-            assert_reaches(&image, reported);
-            node.archive(&mut node.archiver(&image, 1000));
-            let (_, last) = *ranges(&[&image]).last().unwrap();
-            assert_eq!((last, node.progress.gaps), (node.now_ms / 500, 0), "{crash_at} {loss:?}");
-            assert_reaches(&image, reported + 1);
-            assert!(!image.list().unwrap().iter().any(|name| name.ends_with(".tmp")));
-        }
-    }
-}
-
-#[test]
-fn an_error_at_any_point_is_counted_and_retried_without_a_gap() {
-    for fail_at in 1.. {
-        let (mut node, archive) = (Node::new(), MemoryDisk::new());
-        let how =
-            [Failure::Io, Failure::Short, Failure::Full][usize::try_from(fail_at % 3).unwrap()];
-        archive.fail_at(fail_at, how);
-        if !work(&mut node, &archive, fail_at) {
-            return;
-        }
-        assert_eq!((node.progress.failures, node.progress.gaps), (1, 0), "{fail_at}");
-        let reported = node.progress.restorable.index.0;
-        assert_reaches(&archive.after_power_cut(Loss::All, 0), reported);
-        node.archive(&mut node.archiver(&archive, RETENTION_S));
-        let image = archive.after_power_cut(Loss::All, 0);
-        assert!(
-            matches!(ranges(&[&image])[..], [(..=10, 26)]),
-            "{fail_at}: {:?}",
-            ranges(&[&image])
-        );
-        assert_reaches(&image, 25);
-    }
-}
-
-#[test]
 fn the_log_is_archived_while_a_base_does_not_fit_and_is_reported_only_with_it() {
     let (mut node, archive) = (Node::new(), MemoryDisk::new());
     let mut archiver = node.archiver(&archive, 1000);
@@ -144,4 +98,58 @@ fn damage_is_never_skipped_but_another_copy_replaces_it() {
     assert_eq!(ranges(&[&damaged]), [(2, 8)]);
     node.archive(&mut node.archiver(&damaged, 1000));
     assert_eq!(ranges(&[&damaged]), [(2, 8), (20, 20)]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_crash_at_any_point_loses_nothing_that_was_reported_and_leaves_no_gap() {
+        for crash_at in 1.. {
+            let (mut node, archive) = (Node::new(), MemoryDisk::new());
+            archive.crash_at(crash_at);
+            if !work(&mut node, &archive, crash_at) {
+                return assert!(crash_at > 50, "{crash_at}");
+            }
+            let reported = node.progress.restorable.index.0;
+            node.write(1);
+            for loss in Loss::EACH {
+                let image = archive.after_power_cut(loss, crash_at);
+                assert_reaches(&image, reported);
+                node.archive(&mut node.archiver(&image, 1000));
+                let (_, last) = *ranges(&[&image]).last().unwrap();
+                assert_eq!(
+                    (last, node.progress.gaps),
+                    (node.now_ms / 500, 0),
+                    "{crash_at} {loss:?}"
+                );
+                assert_reaches(&image, reported + 1);
+                assert!(!image.list().unwrap().iter().any(|name| name.ends_with(".tmp")));
+            }
+        }
+    }
+
+    #[test]
+    fn an_error_at_any_point_is_counted_and_retried_without_a_gap() {
+        for fail_at in 1.. {
+            let (mut node, archive) = (Node::new(), MemoryDisk::new());
+            let how =
+                [Failure::Io, Failure::Short, Failure::Full][usize::try_from(fail_at % 3).unwrap()];
+            archive.fail_at(fail_at, how);
+            if !work(&mut node, &archive, fail_at) {
+                return;
+            }
+            assert_eq!((node.progress.failures, node.progress.gaps), (1, 0), "{fail_at}");
+            let reported = node.progress.restorable.index.0;
+            assert_reaches(&archive.after_power_cut(Loss::All, 0), reported);
+            node.archive(&mut node.archiver(&archive, RETENTION_S));
+            let image = archive.after_power_cut(Loss::All, 0);
+            assert!(
+                matches!(ranges(&[&image])[..], [(..=10, 26)]),
+                "{fail_at}: {:?}",
+                ranges(&[&image])
+            );
+            assert_reaches(&image, 25);
+        }
+    }
 }

@@ -91,113 +91,6 @@ fn the_second_before_a_flushall_is_restored_while_the_node_runs() {
 }
 
 #[test]
-fn commands_are_found_by_name_key_and_time_without_their_values() {
-    let temp = tempfile::tempdir().unwrap();
-    let (archive, new) = (temp.path().join("archive"), temp.path().join("new"));
-    let mut server = Server::start(&["--archive-dir", text(&archive)]);
-    let mut client = Resp::connect(server.address());
-    client.ask(&["SET", "a b", "secret"]);
-    client.ask(&["ACL", "SETUSER", "ada", "on", ">secret", "~*", "&*", "+@all", "-keys"]);
-    client.ask(&["AUTH", "ada", "secret"]);
-    client.ask(&["EVAL", "return redis.call('SET', KEYS[1], 'secret')", "1", "user:1"]);
-    wait_for_clock(1);
-    for command in [&["MULTI"][..], &["SELECT", "3"], &["FLUSHDB"], &["INCR", "n"], &["EXEC"]] {
-        client.send(command);
-    }
-    client.received();
-    wait_for_clock(1);
-    client.ask(&["UNLINK", "user:1", "n"]);
-    // A clean shutdown archives the rest, unless the disk takes more than a second.
-    if server.terminate().stderr.contains("the archive lacks entries") {
-        server.start_again();
-        wait_until_archived(&server);
-    }
-
-    for source in [text(&archive), text(server.data())] {
-        let find = |flags: &[&str]| wal(&[&["find", source], flags].concat());
-        let names = |flags: &[&str]| -> Value {
-            find(flags).iter().map(|found| found["command"].clone()).collect()
-        };
-        assert_eq!(names(&[]), json!(["set", "acl|setuser", "eval", "flushdb", "incr", "unlink"]));
-        assert_eq!(names(&["--key", "user:*"]), json!(["eval", "flushdb", "unlink"]));
-        assert_eq!(names(&["--command=acl", "--command=Set"]), json!(["set", "acl|setuser"]));
-        assert_eq!(names(&["--command", "ACL SETUSER"]), json!(["acl|setuser"]));
-        let flush = find(&["--command", "flushdb"]).remove(0);
-        let time = flush["time"].as_str().unwrap();
-        assert_eq!(names(&["--since", time, "--until", time]), json!(["flushdb", "incr"]));
-        assert_eq!(flush["database"], 3);
-        let lines = succeeds(&["wal", "find", source]);
-        assert!(!lines.contains("secret") && lines.contains(" keys=a\\x20b\n"), "{lines}");
-        assert_eq!(fails(&["wal", "find", source, "--command", "flushall"], 1), "NOT_FOUND\n");
-        for misspelled in ["flushal", "acl setusr", "set x", "etcd pu", ""] {
-            let error = fails(&["wal", "find", source, "--command", misspelled], 2);
-            assert!(error.contains("no such command"), "{error}");
-        }
-
-        let point = flush["to_version"].to_string();
-        let output = succeeds(&["restore", source, "--to-version", &point, "--data", text(&new)]);
-        assert!(output.contains(&format!("version={point} ")) && output.contains(" keys=2\n"));
-        fs::remove_dir_all(&new).unwrap();
-    }
-
-    let restore = ["restore", text(&archive), "--data", text(&new)];
-    for (flags, code, expected) in [
-        (&[][..], 1, "needs --to-time, --to-version or --latest; available: versions 1 to "),
-        (&["--to-version", "1000"], 1, "no range contains it; available: versions 1 to "),
-        (&["--to-time", "2001-01-01T00:00:00Z"], 1, "no range contains it"),
-        (&["--to-time", "2001-01-01 12:00"], 2, "expected RFC 3339"),
-        (&["--to-time", "1", "--to-version", "1"], 2, "cannot be used with"),
-        (&["--to-version", "3", "--version-margin", "999999999999999"], 1, "at most"),
-        (&["--to-version", "3", text(server.data()), "/missing"], 1, "cannot list /missing"),
-        (&[text(server.data())], 1, "several sources need"),
-    ] {
-        let error = fails(&[&restore[..], flags].concat(), code);
-        assert!(error.contains(expected) && !new.exists(), "{flags:?}: {error}");
-    }
-    fs::create_dir(&new).unwrap();
-    assert!(fails(&["wal", "ranges", text(&new)], 1).contains("has no archive and no log"));
-    assert_eq!(wal(&["verify", text(&archive)]).len(), 1);
-    let segment = entries(&archive)[0].join("log-0000000000000001.kva");
-    fs::File::options().write(true).open(&segment).unwrap().set_len(4100).unwrap();
-    assert!(fails(&["wal", "verify", text(&archive)], 1).contains(text(&segment)));
-}
-
-#[test]
-fn a_missing_archive_is_reported_once_and_the_log_is_kept_for_it() {
-    let (temp, http) = (tempfile::tempdir().unwrap(), free_address());
-    let (volume, away) = (temp.path().join("volume"), temp.path().join("away"));
-    let archive = volume.join("archive");
-    let mut server = Server::start(&["--archive-dir", text(&archive), "--http-listen", &http]);
-    let wait_for = |word| until(word, || (server.status("archive") == word).then_some(()));
-    wait_for("failing");
-    fs::create_dir(&volume).unwrap();
-    wait_until_archived(&server);
-
-    fs::rename(&archive, &away).unwrap();
-    wait_for("failing");
-    for _ in 0..3 {
-        assert_eq!(server.text().ask("SET k 1"), "OK");
-        assert!(server.text().ask("SNAPSHOT").starts_with("SNAPSHOT index="));
-    }
-    let is_above = |name, min| metric(&http, name).filter(|value| *value > min);
-    until("a retry", || is_above("kvorum_archive_failures_total", 2.0));
-    until("a lag", || is_above("kvorum_archive_lag_seconds", 0.0));
-    assert_eq!(metric(&http, "kvorum_archive_failing"), Some(1.0));
-    until("a warning", || {
-        get(&http, "/status.json").body.contains("Archiving fails").then_some(())
-    });
-    assert!(succeeds(&["status", "--servers", server.address()]).contains("failing"));
-    assert!(!archive.exists(), "it is not created again");
-
-    fs::rename(&away, &archive).unwrap();
-    let last = wait_until_archived(&server);
-    let [range] = &wal(&["ranges", text(&archive)])[..] else { panic!("there is a gap") };
-    assert_eq!((&range["first_version"], &range["last_version"]), (&json!(1), &json!(last)));
-    let log = server.terminate().stderr;
-    assert_eq!(log.matches("archiving failed").count(), 2, "{log}");
-}
-
-#[test]
 fn a_hung_archive_stops_neither_writes_nor_the_shutdown() {
     let temp = tempfile::tempdir().unwrap();
     let mut server = Server::start(&["--archive-dir", text(temp.path())]);
@@ -231,45 +124,161 @@ fn a_node_takes_snapshots_so_that_old_files_can_expire() {
     assert!(wal(&["ranges", text(temp.path())]).iter().any(is_base_only));
 }
 
-#[test]
-fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
-    let temp = tempfile::tempdir().unwrap();
-    let (archive, disk) = (temp.path().join("node's archive"), temp.path().join("disk"));
-    // The log of a restored node does not reach back to version 1, so a new disk has a gap.
-    let (backup, data) = (temp.path().join("backup"), temp.path().join("data"));
-    succeeds(&["backup", text(&backup), "--servers", Server::start(&[]).address()]);
-    succeeds(&["restore", text(&backup), "--data", text(&data)]);
-    let mut server = Server::start_in(&data, &["--archive-dir", text(&archive)]);
-    let fails = |server: &Server| {
-        assert_eq!(server.text().ask("SET k 1"), "OK");
-        until("a failure", || (server.status("archive") == "failing").then_some(()));
-        assert!(entries(&archive).is_empty());
-    };
-    let unmount = || fs::rename(&archive, &disk).and_then(|()| fs::create_dir(&archive)).unwrap();
-    assert_eq!(server.text().ask("SET k 1"), "OK");
-    wait_until_archived(&server);
-    unmount();
-    fails(&server);
-    server.kill();
-    server.start_again();
-    fails(&server);
-    fs::rename(&disk, &archive).unwrap();
-    wait_until_archived(&server);
-    assert_eq!(server.status_number("archive_gaps"), 0);
+mod slow {
+    use super::*;
 
-    server.kill();
-    unmount();
-    server.start_again();
-    fails(&server);
-    let log = server.terminate().stderr;
-    fs::remove_dir(&archive).unwrap();
-    let remedy = log.split("with: ").nth(1).unwrap().lines().next().unwrap();
-    assert!(Command::new("sh").args(["-c", remedy]).run().status.success());
-    for _ in 0..2 {
-        server.start_again();
-        assert_eq!(server.text().ask("SET k 2"), "OK");
+    #[test]
+    fn commands_are_found_by_name_key_and_time_without_their_values() {
+        let temp = tempfile::tempdir().unwrap();
+        let (archive, new) = (temp.path().join("archive"), temp.path().join("new"));
+        let mut server = Server::start(&["--archive-dir", text(&archive)]);
+        let mut client = Resp::connect(server.address());
+        client.ask(&["SET", "a b", "secret"]);
+        client.ask(&["ACL", "SETUSER", "ada", "on", ">secret", "~*", "&*", "+@all", "-keys"]);
+        client.ask(&["AUTH", "ada", "secret"]);
+        client.ask(&["EVAL", "return redis.call('SET', KEYS[1], 'secret')", "1", "user:1"]);
+        wait_for_clock(1);
+        for command in [&["MULTI"][..], &["SELECT", "3"], &["FLUSHDB"], &["INCR", "n"], &["EXEC"]] {
+            client.send(command);
+        }
+        client.received();
+        wait_for_clock(1);
+        client.ask(&["UNLINK", "user:1", "n"]);
+        // A clean shutdown archives the rest, unless the disk takes more than a second.
+        if server.terminate().stderr.contains("the archive lacks entries") {
+            server.start_again();
+            wait_until_archived(&server);
+        }
+
+        for source in [text(&archive), text(server.data())] {
+            let find = |flags: &[&str]| wal(&[&["find", source], flags].concat());
+            let names = |flags: &[&str]| -> Value {
+                find(flags).iter().map(|found| found["command"].clone()).collect()
+            };
+            assert_eq!(
+                names(&[]),
+                json!(["set", "acl|setuser", "eval", "flushdb", "incr", "unlink"])
+            );
+            assert_eq!(names(&["--key", "user:*"]), json!(["eval", "flushdb", "unlink"]));
+            assert_eq!(names(&["--command=acl", "--command=Set"]), json!(["set", "acl|setuser"]));
+            assert_eq!(names(&["--command", "ACL SETUSER"]), json!(["acl|setuser"]));
+            let flush = find(&["--command", "flushdb"]).remove(0);
+            let time = flush["time"].as_str().unwrap();
+            assert_eq!(names(&["--since", time, "--until", time]), json!(["flushdb", "incr"]));
+            assert_eq!(flush["database"], 3);
+            let lines = succeeds(&["wal", "find", source]);
+            assert!(!lines.contains("secret") && lines.contains(" keys=a\\x20b\n"), "{lines}");
+            assert_eq!(fails(&["wal", "find", source, "--command", "flushall"], 1), "NOT_FOUND\n");
+            for misspelled in ["flushal", "acl setusr", "set x", "etcd pu", ""] {
+                let error = fails(&["wal", "find", source, "--command", misspelled], 2);
+                assert!(error.contains("no such command"), "{error}");
+            }
+
+            let point = flush["to_version"].to_string();
+            let output =
+                succeeds(&["restore", source, "--to-version", &point, "--data", text(&new)]);
+            assert!(output.contains(&format!("version={point} ")) && output.contains(" keys=2\n"));
+            fs::remove_dir_all(&new).unwrap();
+        }
+
+        let restore = ["restore", text(&archive), "--data", text(&new)];
+        for (flags, code, expected) in [
+            (&[][..], 1, "needs --to-time, --to-version or --latest; available: versions 1 to "),
+            (&["--to-version", "1000"], 1, "no range contains it; available: versions 1 to "),
+            (&["--to-time", "2001-01-01T00:00:00Z"], 1, "no range contains it"),
+            (&["--to-time", "2001-01-01 12:00"], 2, "expected RFC 3339"),
+            (&["--to-time", "1", "--to-version", "1"], 2, "cannot be used with"),
+            (&["--to-version", "3", "--version-margin", "999999999999999"], 1, "at most"),
+            (&["--to-version", "3", text(server.data()), "/missing"], 1, "cannot list /missing"),
+            (&[text(server.data())], 1, "several sources need"),
+        ] {
+            let error = fails(&[&restore[..], flags].concat(), code);
+            assert!(error.contains(expected) && !new.exists(), "{flags:?}: {error}");
+        }
+        fs::create_dir(&new).unwrap();
+        assert!(fails(&["wal", "ranges", text(&new)], 1).contains("has no archive and no log"));
+        assert_eq!(wal(&["verify", text(&archive)]).len(), 1);
+        let segment = entries(&archive)[0].join("log-0000000000000001.kva");
+        fs::File::options().write(true).open(&segment).unwrap().set_len(4100).unwrap();
+        assert!(fails(&["wal", "verify", text(&archive)], 1).contains(text(&segment)));
+    }
+
+    #[test]
+    fn a_missing_archive_is_reported_once_and_the_log_is_kept_for_it() {
+        let (temp, http) = (tempfile::tempdir().unwrap(), free_address());
+        let (volume, away) = (temp.path().join("volume"), temp.path().join("away"));
+        let archive = volume.join("archive");
+        let mut server = Server::start(&["--archive-dir", text(&archive), "--http-listen", &http]);
+        let wait_for = |word| until(word, || (server.status("archive") == word).then_some(()));
+        wait_for("failing");
+        fs::create_dir(&volume).unwrap();
         wait_until_archived(&server);
-        assert_eq!((server.status_number("archive_gaps"), entries(&archive).len()), (1, 1));
+
+        fs::rename(&archive, &away).unwrap();
+        wait_for("failing");
+        for _ in 0..3 {
+            assert_eq!(server.text().ask("SET k 1"), "OK");
+            assert!(server.text().ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+        }
+        let is_above = |name, min| metric(&http, name).filter(|value| *value > min);
+        until("a retry", || is_above("kvorum_archive_failures_total", 2.0));
+        until("a lag", || is_above("kvorum_archive_lag_seconds", 0.0));
+        assert_eq!(metric(&http, "kvorum_archive_failing"), Some(1.0));
+        until("a warning", || {
+            get(&http, "/status.json").body.contains("Archiving fails").then_some(())
+        });
+        assert!(succeeds(&["status", "--servers", server.address()]).contains("failing"));
+        assert!(!archive.exists(), "it is not created again");
+
+        fs::rename(&away, &archive).unwrap();
+        let last = wait_until_archived(&server);
+        let [range] = &wal(&["ranges", text(&archive)])[..] else { panic!("there is a gap") };
+        assert_eq!((&range["first_version"], &range["last_version"]), (&json!(1), &json!(last)));
+        let log = server.terminate().stderr;
+        assert_eq!(log.matches("archiving failed").count(), 2, "{log}");
+    }
+
+    #[test]
+    fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
+        let temp = tempfile::tempdir().unwrap();
+        let (archive, disk) = (temp.path().join("node's archive"), temp.path().join("disk"));
+        // The log of a restored node does not reach back to version 1, so a new disk has a gap.
+        let (backup, data) = (temp.path().join("backup"), temp.path().join("data"));
+        succeeds(&["backup", text(&backup), "--servers", Server::start(&[]).address()]);
+        succeeds(&["restore", text(&backup), "--data", text(&data)]);
+        let mut server = Server::start_in(&data, &["--archive-dir", text(&archive)]);
+        let fails = |server: &Server| {
+            assert_eq!(server.text().ask("SET k 1"), "OK");
+            until("a failure", || (server.status("archive") == "failing").then_some(()));
+            assert!(entries(&archive).is_empty());
+        };
+        let unmount =
+            || fs::rename(&archive, &disk).and_then(|()| fs::create_dir(&archive)).unwrap();
+        assert_eq!(server.text().ask("SET k 1"), "OK");
+        wait_until_archived(&server);
+        unmount();
+        fails(&server);
         server.kill();
+        server.start_again();
+        fails(&server);
+        fs::rename(&disk, &archive).unwrap();
+        wait_until_archived(&server);
+        assert_eq!(server.status_number("archive_gaps"), 0);
+
+        server.kill();
+        unmount();
+        server.start_again();
+        fails(&server);
+        let log = server.terminate().stderr;
+        fs::remove_dir(&archive).unwrap();
+        let remedy = log.split("with: ").nth(1).unwrap().lines().next().unwrap();
+        assert!(Command::new("sh").args(["-c", remedy]).run().status.success());
+        for _ in 0..2 {
+            server.start_again();
+            assert_eq!(server.text().ask("SET k 2"), "OK");
+            wait_until_archived(&server);
+            assert_eq!((server.status_number("archive_gaps"), entries(&archive).len()), (1, 1));
+            server.kill();
+        }
     }
 }

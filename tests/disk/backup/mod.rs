@@ -211,47 +211,6 @@ fn a_cluster_is_restored_as_another_cluster() {
     assert!(new.text(3).ask("SET k v").starts_with("ERROR NO_LEADER"), "an old node was let in");
 }
 
-#[test]
-fn an_invalid_file_is_not_restored() {
-    let lines = Lines::new(100);
-    let server = Server::start(&[]);
-    let address = server.address();
-    works(&["import", "--servers", address, text(&lines.path("pairs.json"))]);
-    let backup = lines.path("backup");
-    works(&["backup", "--servers", address, text(&backup)]);
-    let (wrong, data) = (lines.path("wrong"), lines.path("data"));
-    let bytes = fs::read(&backup).unwrap();
-    let restore = ["restore", text(&wrong), "--data", text(&data)];
-    refuses(&restore, 1, "check the path");
-    for (contents, expected) in [
-        (b"no snapshot at all".to_vec(), "is not a kvorum snapshot"),
-        (bytes[..bytes.len() - 4096].to_vec(), "is corrupt at offset"),
-        (bytes[..100].to_vec(), "is not a kvorum snapshot"),
-        (flipped(&bytes, bytes.len() / 2), "is corrupt at offset"),
-        (flipped(&bytes, 40), "is corrupt at offset 0"),
-        (of_version(&bytes, 9), "has format version 9"),
-        ([&bytes[..], b"more"].concat(), "is corrupt at offset"),
-    ] {
-        fs::write(&wrong, contents).unwrap();
-        refuses(&restore, 1, expected);
-        assert!(!data.exists(), "something of it was left: {expected}");
-        refuses(&["snapshot", "verify", text(&wrong)], 1, expected);
-        refuses(&["export", "--from", text(&wrong), "-"], 1, expected);
-    }
-
-    let restore = ["restore", text(&backup), "--data", text(&data)];
-    let other = [&restore[..], &["--member", "2=a:1/a:2"]].concat();
-    refuses(&other, 2, "no member or learner has this node's id 1");
-    refuses(&[&restore[..], &["--member", "nonsense"]].concat(), 2, "--member");
-    fs::create_dir(&data).unwrap();
-    fs::write(data.join("mine"), "").unwrap();
-    refuses(&restore, 1, "is not empty");
-    assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
-    fs::remove_file(data.join("mine")).unwrap();
-    works(&restore);
-    refuses(&restore, 1, "is not empty");
-}
-
 fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[at] ^= 1;
@@ -397,131 +356,6 @@ fn the_partial_file_of_a_killed_backup_is_replaced() {
     assert!(!lines.path("backup.partial").exists());
 }
 
-#[test]
-fn a_full_disk_leaves_no_partial_backup() {
-    if !disk::is_allowed() {
-        return;
-    }
-    let lines = Lines::new(10);
-    let server = Server::start(&[]);
-    let mut client = server.text();
-    let value = "v".repeat(1 << 20);
-    for n in 0..48 {
-        assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
-    }
-    let backup = lines.path("backup");
-    works(&["backup", "--servers", server.address(), text(&backup)]);
-    let disk = SmallDisk::new(40);
-    let full = disk.path().join("backup");
-    refuses(&["backup", "--servers", server.address(), text(&full)], 1, "free disk space");
-    let full = disk.path().join("lines");
-    refuses(&["export", "--from", text(&backup), text(&full)], 1, "free disk space");
-    let full = disk.path().join("new/data");
-    refuses(&["restore", text(&backup), "--data", text(&full)], 1, "free disk space");
-    let left = fs::read_dir(disk.path()).unwrap().map(|entry| entry.unwrap().file_name());
-    assert_eq!(left.filter(|name| name != "lost+found").count(), 0);
-}
-
-#[test]
-fn an_import_names_the_line_that_is_wrong() {
-    let lines = Lines::new(10);
-    let mut server = Server::start(&["--value-bytes-max", "1000"]);
-    let address = server.address().to_owned();
-    let file = lines.path("wrong.json");
-    let import = ["import", "--servers", &address, text(&file)];
-    refuses(&import, 1, "check the path");
-    let good = r#"{"key":"a","value":"1"}"#;
-    for (line, expected) in [
-        ("nonsense", "wrong.json:2: expected an object such as"),
-        (r#"{"key":"b"}"#, "wrong.json:2: expected an object such as"),
-        (r#"{"key":"b","key":"c","value":"2"}"#, "duplicate key at column"),
-        (r#"{"key_base64":"?","value":"2"}"#, "key_base64 is not valid base64"),
-    ] {
-        fs::write(&file, format!("{good}\n{line}\n{good}\n")).unwrap();
-        refuses(&import, 1, expected);
-        refuses(&import, 1, "; 1 pairs are stored");
-    }
-    let long = format!(r#"{{"key":"long","value":"{}"}}"#, "v".repeat(2000));
-    fs::write(&file, format!("{good}\n\n{long}\n")).unwrap();
-    refuses(&import, 1, "wrong.json:3: TOO_LARGE");
-    // This exceeds the request limit, so the server closes the connection.
-    let longer = long.replace(&"v".repeat(2000), &"v".repeat(9 << 20));
-    fs::write(&file, format!("{good}\n{good}\n{longer}\n{good}\n")).unwrap();
-    refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
-    refuses(
-        &import,
-        1,
-        "1048588 (--value-bytes-max); 2 pairs are stored; it is safe to import again",
-    );
-    fs::write(&file, "").unwrap();
-    let Output { status, stdout, stderr } = run(&import);
-    assert!(status.success() && stdout == b"imported 0 pairs\n");
-    assert_eq!(stderr, b"kvorum: the input contains no pairs\n");
-    refuses(&["import", "--servers", &address, text(lines.directory.path())], 1, "directory");
-    // From a pipe, without a line end at the end.
-    let output = kvorum()
-        .args(["import", "--servers", &address, "-"])
-        .run_with_input(r#"{"key":"piped","value":"v"}"#);
-    assert_eq!(output.stdout, b"imported 1 pairs\n");
-    assert_eq!(server.text().ask("GET piped"), "VALUE v");
-    server.terminate();
-    fs::write(&file, good).unwrap();
-    refuses(&[&import[..], &["--timeout-ms", "200"]].concat(), 1, "nothing was applied");
-}
-
-/// Arrays, multi-line pairs, byte order marks and UTF-16 are accepted. Other input is reported.
-#[test]
-fn an_import_accepts_common_json_layouts_and_encodings() {
-    let lines = Lines::new(0);
-    let server = Server::start(&[]);
-    let file = lines.path("people.json");
-    let import = ["import", "--servers", server.address(), text(&file)];
-    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    let mut forms = Vec::new();
-    for (number, form) in [
-        "{\"key\":\"k\",\"value\":\"\u{e4}N\"}\n\r\n{\"key\":\"l\",\"value\":\"N\"}\r\n",
-        "\n [{\"key\":\"k\",\"value\":\"\u{e4}N\"}, {\"key\":\"l\",\"value\":\"N\"}]",
-        "{\n  \"key\": \"k\",\n  \"value\": \"\u{e4}N\"\n}\n{\n\"key\":\"l\",\"value\":\"N\"}\n",
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let value = |encoding: u8| format!("{number}{encoding}");
-        let form = |encoding: u8| form.replace('N', &value(encoding));
-        forms.push((value(0), form(0).into_bytes()));
-        forms.push((value(1), format!("\u{feff}{}", form(1)).into_bytes()));
-        forms.push((value(2), utf16(&format!("\u{feff}{}", form(2)))));
-        forms.push((value(3), utf16(&form(3))));
-    }
-    for (value, form) in forms {
-        fs::write(&file, form).unwrap();
-        assert_eq!(works(&import), "imported 2 pairs\n", "{value}");
-        assert_eq!(server.text().ask("GET k"), format!("VALUE \u{e4}{value}"));
-        assert_eq!(server.text().ask("GET l"), format!("VALUE {value}"));
-    }
-    let good = "{\"key\":\"k\",\"value\":\"v\"}";
-    for (form, expected) in [
-        (b"key,value\nk,v\n".to_vec(), "people.json:1: the input seems to be CSV"),
-        (b"\x1f\x8b\x08\0".to_vec(), "unexpected end of file; copy or save it again"),
-        (b"{\"greeting\":\"hello\"}\n".to_vec(), "jq 'to_entries'"),
-        (b"{\"key\":\"k\",\"value\":\"\xe4\"}\n".to_vec(), "not UTF-8"),
-        (
-            b"[\n{\"key\":\"k\",\"value\":\"\xe4\"}]\n".to_vec(),
-            "people.json:2: expected an object such as",
-        ),
-        (format!("[{good},\n{good},\n{{}}]").into(), "people.json:3: expected an object such as"),
-        (format!("[{good},\n{good},\n{{}}]").into(), "; 2 pairs are stored"),
-        (format!("[{good}").into(), "EOF"),
-        (
-            [utf16(&format!("\u{feff}{good}\n")), vec![0]].concat(),
-            "ends within a character; 1 pairs",
-        ),
-    ] {
-        fs::write(&file, form).unwrap();
-        refuses(&import, 1, expected);
-    }
-}
-
 /// A reader neither blocks the server nor loses its snapshot to a newer one.
 #[test]
 fn a_snapshot_stays_readable_while_newer_ones_come() {
@@ -541,4 +375,179 @@ fn a_snapshot_stays_readable_while_newer_ones_come() {
     }
     assert!(child.wait().success());
     works(&["snapshot", "verify", text(&backup)]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_invalid_file_is_not_restored() {
+        let lines = Lines::new(100);
+        let server = Server::start(&[]);
+        let address = server.address();
+        works(&["import", "--servers", address, text(&lines.path("pairs.json"))]);
+        let backup = lines.path("backup");
+        works(&["backup", "--servers", address, text(&backup)]);
+        let (wrong, data) = (lines.path("wrong"), lines.path("data"));
+        let bytes = fs::read(&backup).unwrap();
+        let restore = ["restore", text(&wrong), "--data", text(&data)];
+        refuses(&restore, 1, "check the path");
+        for (contents, expected) in [
+            (b"no snapshot at all".to_vec(), "is not a kvorum snapshot"),
+            (bytes[..bytes.len() - 4096].to_vec(), "is corrupt at offset"),
+            (bytes[..100].to_vec(), "is not a kvorum snapshot"),
+            (flipped(&bytes, bytes.len() / 2), "is corrupt at offset"),
+            (flipped(&bytes, 40), "is corrupt at offset 0"),
+            (of_version(&bytes, 9), "has format version 9"),
+            ([&bytes[..], b"more"].concat(), "is corrupt at offset"),
+        ] {
+            fs::write(&wrong, contents).unwrap();
+            refuses(&restore, 1, expected);
+            assert!(!data.exists(), "something of it was left: {expected}");
+            refuses(&["snapshot", "verify", text(&wrong)], 1, expected);
+            refuses(&["export", "--from", text(&wrong), "-"], 1, expected);
+        }
+
+        let restore = ["restore", text(&backup), "--data", text(&data)];
+        let other = [&restore[..], &["--member", "2=a:1/a:2"]].concat();
+        refuses(&other, 2, "no member or learner has this node's id 1");
+        refuses(&[&restore[..], &["--member", "nonsense"]].concat(), 2, "--member");
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("mine"), "").unwrap();
+        refuses(&restore, 1, "is not empty");
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
+        fs::remove_file(data.join("mine")).unwrap();
+        works(&restore);
+        refuses(&restore, 1, "is not empty");
+    }
+
+    #[test]
+    fn a_full_disk_leaves_no_partial_backup() {
+        if !disk::is_allowed() {
+            return;
+        }
+        let lines = Lines::new(10);
+        let server = Server::start(&[]);
+        let mut client = server.text();
+        let value = "v".repeat(1 << 20);
+        for n in 0..48 {
+            assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
+        }
+        let backup = lines.path("backup");
+        works(&["backup", "--servers", server.address(), text(&backup)]);
+        let disk = SmallDisk::new(40);
+        let full = disk.path().join("backup");
+        refuses(&["backup", "--servers", server.address(), text(&full)], 1, "free disk space");
+        let full = disk.path().join("lines");
+        refuses(&["export", "--from", text(&backup), text(&full)], 1, "free disk space");
+        let full = disk.path().join("new/data");
+        refuses(&["restore", text(&backup), "--data", text(&full)], 1, "free disk space");
+        let left = fs::read_dir(disk.path()).unwrap().map(|entry| entry.unwrap().file_name());
+        assert_eq!(left.filter(|name| name != "lost+found").count(), 0);
+    }
+
+    #[test]
+    fn an_import_names_the_line_that_is_wrong() {
+        let lines = Lines::new(10);
+        let mut server = Server::start(&["--value-bytes-max", "1000"]);
+        let address = server.address().to_owned();
+        let file = lines.path("wrong.json");
+        let import = ["import", "--servers", &address, text(&file)];
+        refuses(&import, 1, "check the path");
+        let good = r#"{"key":"a","value":"1"}"#;
+        for (line, expected) in [
+            ("nonsense", "wrong.json:2: expected an object such as"),
+            (r#"{"key":"b"}"#, "wrong.json:2: expected an object such as"),
+            (r#"{"key":"b","key":"c","value":"2"}"#, "duplicate key at column"),
+            (r#"{"key_base64":"?","value":"2"}"#, "key_base64 is not valid base64"),
+        ] {
+            fs::write(&file, format!("{good}\n{line}\n{good}\n")).unwrap();
+            refuses(&import, 1, expected);
+            refuses(&import, 1, "; 1 pairs are stored");
+        }
+        let long = format!(r#"{{"key":"long","value":"{}"}}"#, "v".repeat(2000));
+        fs::write(&file, format!("{good}\n\n{long}\n")).unwrap();
+        refuses(&import, 1, "wrong.json:3: TOO_LARGE");
+        // This exceeds the request limit, so the server closes the connection.
+        let longer = long.replace(&"v".repeat(2000), &"v".repeat(9 << 20));
+        fs::write(&file, format!("{good}\n{good}\n{longer}\n{good}\n")).unwrap();
+        refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
+        refuses(
+            &import,
+            1,
+            "1048588 (--value-bytes-max); 2 pairs are stored; it is safe to import again",
+        );
+        fs::write(&file, "").unwrap();
+        let Output { status, stdout, stderr } = run(&import);
+        assert!(status.success() && stdout == b"imported 0 pairs\n");
+        assert_eq!(stderr, b"kvorum: the input contains no pairs\n");
+        refuses(&["import", "--servers", &address, text(lines.directory.path())], 1, "directory");
+        // From a pipe, without a line end at the end.
+        let output = kvorum()
+            .args(["import", "--servers", &address, "-"])
+            .run_with_input(r#"{"key":"piped","value":"v"}"#);
+        assert_eq!(output.stdout, b"imported 1 pairs\n");
+        assert_eq!(server.text().ask("GET piped"), "VALUE v");
+        server.terminate();
+        fs::write(&file, good).unwrap();
+        refuses(&[&import[..], &["--timeout-ms", "200"]].concat(), 1, "nothing was applied");
+    }
+
+    /// Arrays, multi-line pairs, byte order marks and UTF-16 are accepted. Other input is reported.
+    #[test]
+    fn an_import_accepts_common_json_layouts_and_encodings() {
+        let lines = Lines::new(0);
+        let server = Server::start(&[]);
+        let file = lines.path("people.json");
+        let import = ["import", "--servers", server.address(), text(&file)];
+        let utf16 =
+            |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        let mut forms = Vec::new();
+        for (number, form) in [
+            "{\"key\":\"k\",\"value\":\"\u{e4}N\"}\n\r\n{\"key\":\"l\",\"value\":\"N\"}\r\n",
+            "\n [{\"key\":\"k\",\"value\":\"\u{e4}N\"}, {\"key\":\"l\",\"value\":\"N\"}]",
+            "{\n  \"key\": \"k\",\n  \
+             \"value\": \"\u{e4}N\"\n}\n{\n\"key\":\"l\",\"value\":\"N\"}\n",
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let value = |encoding: u8| format!("{number}{encoding}");
+            let form = |encoding: u8| form.replace('N', &value(encoding));
+            forms.push((value(0), form(0).into_bytes()));
+            forms.push((value(1), format!("\u{feff}{}", form(1)).into_bytes()));
+            forms.push((value(2), utf16(&format!("\u{feff}{}", form(2)))));
+            forms.push((value(3), utf16(&form(3))));
+        }
+        for (value, form) in forms {
+            fs::write(&file, form).unwrap();
+            assert_eq!(works(&import), "imported 2 pairs\n", "{value}");
+            assert_eq!(server.text().ask("GET k"), format!("VALUE \u{e4}{value}"));
+            assert_eq!(server.text().ask("GET l"), format!("VALUE {value}"));
+        }
+        let good = "{\"key\":\"k\",\"value\":\"v\"}";
+        for (form, expected) in [
+            (b"key,value\nk,v\n".to_vec(), "people.json:1: the input seems to be CSV"),
+            (b"\x1f\x8b\x08\0".to_vec(), "unexpected end of file; copy or save it again"),
+            (b"{\"greeting\":\"hello\"}\n".to_vec(), "jq 'to_entries'"),
+            (b"{\"key\":\"k\",\"value\":\"\xe4\"}\n".to_vec(), "not UTF-8"),
+            (
+                b"[\n{\"key\":\"k\",\"value\":\"\xe4\"}]\n".to_vec(),
+                "people.json:2: expected an object such as",
+            ),
+            (
+                format!("[{good},\n{good},\n{{}}]").into(),
+                "people.json:3: expected an object such as",
+            ),
+            (format!("[{good},\n{good},\n{{}}]").into(), "; 2 pairs are stored"),
+            (format!("[{good}").into(), "EOF"),
+            (
+                [utf16(&format!("\u{feff}{good}\n")), vec![0]].concat(),
+                "ends within a character; 1 pairs",
+            ),
+        ] {
+            fs::write(&file, form).unwrap();
+            refuses(&import, 1, expected);
+        }
+    }
 }

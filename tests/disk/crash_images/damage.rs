@@ -86,27 +86,6 @@ fn flip_every_byte(disk: &MemoryDisk, check: impl Fn(&str, usize, BTreeMap<Lsn, 
 }
 
 #[test]
-fn no_flipped_bit_in_a_marked_log_is_ever_read() {
-    let (disk, journal) = small_log();
-    // The next start marks the end.
-    read(&disk).unwrap();
-    let refused = flip_every_byte(&disk, |name, at, facts| {
-        assert_eq!(facts, journal.sent, "{name} at {at}");
-    });
-    assert!(refused > 2500, "most bytes that mean something are refused: {refused}");
-}
-
-#[test]
-fn a_flipped_bit_in_an_unmarked_log_can_only_cost_the_last_group() {
-    let (disk, journal) = small_log();
-    let mut without_last = journal.sent.clone();
-    without_last.pop_last();
-    flip_every_byte(&disk, |name, at, facts| {
-        assert!(facts == journal.sent || facts == without_last, "{name} at {at}");
-    });
-}
-
-#[test]
 fn a_segment_whose_first_blocks_are_lost_is_not_taken_for_a_spare() {
     let (disk, mut journal) = small_log();
     let mut log = Running::open_with(&disk, &mut journal, small()).unwrap();
@@ -363,4 +342,29 @@ fn a_torn_group_is_truncated_with_all_later_groups() {
     assert!(again.recovered.cut.is_none());
     let bytes = disk.contents(&segment(1));
     assert!(bytes[3 * BLOCK_BYTES..].iter().all(|byte| *byte == 0), "wiped for good");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_in_a_marked_log_is_ever_read() {
+        let (disk, journal) = small_log();
+        // The next start marks the end.
+        read(&disk).unwrap();
+        let refused = flip_every_byte(&disk, |name, at, facts| {
+            assert_eq!(facts, journal.sent, "{name} at {at}");
+        });
+        assert!(refused > 2500, "most bytes that mean something are refused: {refused}");
+    }
+
+    #[test]
+    fn a_flipped_bit_in_an_unmarked_log_can_only_cost_the_last_group() {
+        let (disk, journal) = small_log();
+        let mut without_last = journal.sent.clone();
+        without_last.pop_last();
+        flip_every_byte(&disk, |name, at, facts| {
+            assert!(facts == journal.sent || facts == without_last, "{name} at {at}");
+        });
+    }
 }

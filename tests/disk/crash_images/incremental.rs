@@ -136,33 +136,6 @@ fn operations() -> u64 {
 }
 
 #[test]
-fn a_power_cut_at_any_operation_leaves_a_complete_snapshot() {
-    for at in 1..=operations() + 1 {
-        let mut node = Node::new();
-        node.disk.crash_at(at);
-        node.run();
-        for (loss, seed) in Loss::EACH.into_iter().flat_map(|loss| [(loss, 0), (loss, 1)]) {
-            println!("power cut at operation {at}, loss {loss:?}, seed {seed}");
-            check(&node.disk.after_power_cut(loss, at * 10 + seed), &node);
-        }
-    }
-}
-
-#[test]
-fn a_failed_operation_harms_neither_an_older_snapshot_nor_the_next() {
-    for (at, how) in (1..=operations()).flat_map(|at| [(at, Failure::Io), (at, Failure::Full)]) {
-        println!("operation {at} fails: {how:?}");
-        let mut node = Node::new();
-        node.disk.fail_at(at, how);
-        node.run();
-        Loss::EACH.into_iter().for_each(|loss| check(&node.disk.after_power_cut(loss, at), &node));
-        node.write(1, 1500);
-        node.save().unwrap();
-        check(&node.disk.after_power_cut(Loss::All, at), &node);
-    }
-}
-
-#[test]
 fn a_start_reads_no_value_and_the_next_snapshot_writes_none() {
     let mut node = Node::new();
     node.write(40, 20_000);
@@ -176,27 +149,6 @@ fn a_start_reads_no_value_and_the_next_snapshot_writes_none() {
     assert_eq!((node.save().unwrap(), links(&node.disk)), (info, before));
     node.run();
     check(&node.disk.after_power_cut(Loss::All, 0), &node);
-}
-
-#[test]
-fn its_parts_in_any_order_make_a_full_snapshot() {
-    let (mut node, rng) = (Node::new(), &mut StdRng::seed_from_u64(0));
-    node.write(100, 250_000);
-    let info = node.save().unwrap();
-    let mut reader = PartReader::new(node.disk.handle(), 1 << 20);
-    let mut read = |offset: usize| reader.read(None, offset as u64).unwrap();
-    let mut bytes = Vec::new();
-    while (bytes.len() as u64) < info.bytes {
-        bytes.extend(read(bytes.len()).bytes);
-    }
-    for offset in [(); 12].map(|()| rng.random_range(0..bytes.len())) {
-        let part = read(offset);
-        assert!(part.total_bytes == info.bytes && bytes[offset..].starts_with(&part.bytes));
-    }
-    let peer = MemoryDisk::new();
-    peer.tamper(&snapshot::snapshot_name(info.index), bytes);
-    let state = start(&peer, None).unwrap().unwrap();
-    assert!(contents_of(&state) == node.begun[&info.index]);
 }
 
 #[test]
@@ -236,4 +188,63 @@ fn any_damage_of_the_key_file_is_found_and_keeps_the_links() {
     node.disk.tamper("copy.kv", bytes);
     let error = snapshot::verify(&node.disk, "copy.kv", None).unwrap_err();
     assert!(matches!(error, SnapshotError::Corrupt { fault: Fault::Incremental, .. }), "{error}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_failed_operation_harms_neither_an_older_snapshot_nor_the_next() {
+        for (at, how) in (1..=operations()).flat_map(|at| [(at, Failure::Io), (at, Failure::Full)])
+        {
+            println!("operation {at} fails: {how:?}");
+            let mut node = Node::new();
+            node.disk.fail_at(at, how);
+            node.run();
+            Loss::EACH
+                .into_iter()
+                .for_each(|loss| check(&node.disk.after_power_cut(loss, at), &node));
+            node.write(1, 1500);
+            node.save().unwrap();
+            check(&node.disk.after_power_cut(Loss::All, at), &node);
+        }
+    }
+
+    #[test]
+    fn its_parts_in_any_order_make_a_full_snapshot() {
+        let (mut node, rng) = (Node::new(), &mut StdRng::seed_from_u64(0));
+        node.write(100, 250_000);
+        let info = node.save().unwrap();
+        let mut reader = PartReader::new(node.disk.handle(), 1 << 20);
+        let mut read = |offset: usize| reader.read(None, offset as u64).unwrap();
+        let mut bytes = Vec::new();
+        while (bytes.len() as u64) < info.bytes {
+            bytes.extend(read(bytes.len()).bytes);
+        }
+        for offset in [(); 12].map(|()| rng.random_range(0..bytes.len())) {
+            let part = read(offset);
+            assert!(part.total_bytes == info.bytes && bytes[offset..].starts_with(&part.bytes));
+        }
+        let peer = MemoryDisk::new();
+        peer.tamper(&snapshot::snapshot_name(info.index), bytes);
+        let state = start(&peer, None).unwrap().unwrap();
+        assert!(contents_of(&state) == node.begun[&info.index]);
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_power_cut_at_any_operation_leaves_a_complete_snapshot() {
+        for at in 1..=operations() + 1 {
+            let mut node = Node::new();
+            node.disk.crash_at(at);
+            node.run();
+            for (loss, seed) in Loss::EACH.into_iter().flat_map(|loss| [(loss, 0), (loss, 1)]) {
+                println!("power cut at operation {at}, loss {loss:?}, seed {seed}");
+                check(&node.disk.after_power_cut(loss, at * 10 + seed), &node);
+            }
+        }
+    }
 }

@@ -84,41 +84,45 @@ fn run(steps: Vec<Step>) {
     check_recovers(&disk, &journal, |disk| disk.after_power_cut(Loss::All, 0));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+mod slow {
+    use super::*;
 
-    #[test]
-    fn random_operations_preserve_all_durable_records(steps in steps()) {
-        run(steps);
-    }
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// Arbitrary damage: no panic, and nothing that was never sent.
-    #[test]
-    fn arbitrary_bytes_in_a_segment_are_refused_or_ignored(
-        wounds in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
-        file in any::<prop::sample::Index>(),
-        block in any::<Option<prop::sample::Index>>(),
-    ) {
-        use kvorum::disk::Disk;
-        let disk = MemoryDisk::new();
-        let mut journal = Journal::default();
-        run_script(&disk, &mut journal).unwrap();
-        let names = disk.list().unwrap();
-        let name = file.get(&names);
-        let mut bytes = disk.contents(name);
-        for (at, byte) in wounds {
-            *at.get_mut(&mut bytes) = byte;
+        #[test]
+        fn random_operations_preserve_all_durable_records(steps in steps()) {
+            run(steps);
         }
-        // One block overwrites another, as in a misdirected write.
-        if let Some(block) = block.filter(|_| bytes.len() >= 8192) {
-            let blocks = bytes.len() / 4096;
-            let from = block.index(blocks) * 4096;
-            let to = (from / 4096 * 7 + 1) % blocks * 4096;
-            bytes.copy_within(from..from + 4096, to);
+
+        /// Arbitrary damage: no panic, and nothing that was never sent.
+        #[test]
+        fn arbitrary_bytes_in_a_segment_are_refused_or_ignored(
+            wounds in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
+            file in any::<prop::sample::Index>(),
+            block in any::<Option<prop::sample::Index>>(),
+        ) {
+            use kvorum::disk::Disk;
+            let disk = MemoryDisk::new();
+            let mut journal = Journal::default();
+            run_script(&disk, &mut journal).unwrap();
+            let names = disk.list().unwrap();
+            let name = file.get(&names);
+            let mut bytes = disk.contents(name);
+            for (at, byte) in wounds {
+                *at.get_mut(&mut bytes) = byte;
+            }
+            // One block overwrites another, as in a misdirected write.
+            if let Some(block) = block.filter(|_| bytes.len() >= 8192) {
+                let blocks = bytes.len() / 4096;
+                let from = block.index(blocks) * 4096;
+                let to = (from / 4096 * 7 + 1) % blocks * 4096;
+                bytes.copy_within(from..from + 4096, to);
+            }
+            disk.tamper(name, bytes);
+            // Durable records may be lost, because a damaged last group looks like a torn one.
+            journal.durable = kvorum_protocol::Lsn(0);
+            let _ = Running::open(&disk, &mut journal);
         }
-        disk.tamper(name, bytes);
-        // Durable records may be lost, because a damaged last group looks like a torn one.
-        journal.durable = kvorum_protocol::Lsn(0);
-        let _ = Running::open(&disk, &mut journal);
     }
 }

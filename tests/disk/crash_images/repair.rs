@@ -93,43 +93,6 @@ fn flipped(disk: &MemoryDisk, name: &str, at: usize) -> MemoryDisk {
 }
 
 #[test]
-fn repair_of_any_byte_preserves_the_term_vote_and_last_index() {
-    let (disk, journal) = log();
-    let (mut sound, mut repaired, mut refused) = (0, 0, 0);
-    // A prime, so that the short form hits each bit of a byte and each offset of a field.
-    let step = if crate::support::is_exhaustive() { 1 } else { 13 };
-    for sequence in 1..=3 {
-        let name = segment(sequence);
-        for at in (0..disk.contents(&name).len()).step_by(step) {
-            let damaged = flipped(&disk, &name, at);
-            let refuses = read(&damaged.after_power_cut(Loss::All, 0)).is_err();
-            match repair(&damaged) {
-                Ok(None) => {
-                    assert!(!refuses, "{name} at {at}");
-                    sound += step;
-                }
-                Ok(Some(read_back)) => {
-                    assert!(refuses, "{name} at {at}");
-                    check_repaired(&journal, read_back);
-                    // The repaired log behaves like any other.
-                    let (facts, _) = read(&damaged).unwrap();
-                    assert!(matches!(facts.last_key_value(), Some((_, Fact::Repair(_)))));
-                    repaired += step;
-                }
-                Err(WalError::EndLost { .. }) => {
-                    assert!(refuses && sequence == 3, "{name} at {at}");
-                    refused += step;
-                }
-                Err(WalError::Version { .. }) => assert!((8..12).contains(&at), "{name} at {at}"),
-                Err(error) => panic!("{name} at {at}: {error}"),
-            }
-        }
-    }
-    // Repair is refused for the header of the last segment, and for the last records.
-    assert!(sound > 1000 && repaired > 5000 && refused < 500, "{sound} {repaired} {refused}");
-}
-
-#[test]
 fn a_lost_segment_is_dropped_with_all_later_ones() {
     let (disk, journal) = log();
     for sequence in 1..=2 {
@@ -149,47 +112,6 @@ fn a_lost_segment_is_dropped_with_all_later_ones() {
     let used = bytes.chunks(BLOCK_BYTES).rposition(|block| block[..4] == *b"KVR1").unwrap() + 1;
     copy.tamper(&segment(3), bytes[..used * BLOCK_BYTES].to_vec());
     assert!(matches!(repair(&copy), Err(WalError::EndLost { .. })));
-}
-
-#[test]
-fn a_crash_in_the_middle_of_a_repair_loses_nothing() {
-    let (disk, journal) = log();
-    for (sequence, at) in [(1, 100), (1, 4126), (2, 8222), (3, 4126)] {
-        let damaged = flipped(&disk, &segment(sequence), at);
-        let operations = |disk: &MemoryDisk| {
-            disk.heal();
-            let read_back = repair(disk).unwrap().unwrap();
-            check_repaired(&journal, read_back);
-            disk.operations()
-        };
-        let all = operations(&damaged.after_power_cut(Loss::All, 0));
-        assert!(all > 8, "{all}");
-        for crash_at in 1..=all {
-            for loss in Loss::EACH {
-                let running = damaged.after_power_cut(Loss::All, 0);
-                running.crash_at(crash_at);
-                let interrupted = repair(&running);
-                assert!(interrupted.is_err() || crash_at == all, "at {crash_at} of {all}");
-                let after = running.after_power_cut(loss, crash_at);
-                // Repeating the repair has the same result as a restart.
-                let again = after.after_power_cut(Loss::All, 0);
-                match repair(&again) {
-                    Ok(Some(read_back)) => drop(check_repaired(&journal, read_back)),
-                    Ok(None) => drop(check_repaired(&journal, read(&again).unwrap())),
-                    Err(error) => panic!("at {crash_at} of {all}: {error}"),
-                }
-                // The repair has either not begun, or is now complete.
-                let read_back = match read(&after) {
-                    Ok(read_back) => read_back,
-                    Err(WalError::Corrupt { .. }) => repair(&after).unwrap().unwrap(),
-                    Err(error) => panic!("at {crash_at} of {all}: {error}"),
-                };
-                check_repaired(&journal, read_back);
-                let names = after.handle().list().unwrap();
-                assert!(!names.iter().any(|name| name.starts_with("repair")), "{names:?}");
-            }
-        }
-    }
 }
 
 #[test]
@@ -249,5 +171,89 @@ fn a_repair_order_of_another_directory_is_not_executed() {
         bytes[change] ^= 1;
         copy.tamper("repair", bytes);
         assert!(matches!(read(&copy), Err(WalError::PlanDamaged { .. })));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn repair_of_any_byte_preserves_the_term_vote_and_last_index() {
+        let (disk, journal) = log();
+        let (mut sound, mut repaired, mut refused) = (0, 0, 0);
+        // A prime, so that the short form hits each bit of a byte and each offset of a field.
+        let step = if crate::support::is_exhaustive() { 1 } else { 13 };
+        for sequence in 1..=3 {
+            let name = segment(sequence);
+            for at in (0..disk.contents(&name).len()).step_by(step) {
+                let damaged = flipped(&disk, &name, at);
+                let refuses = read(&damaged.after_power_cut(Loss::All, 0)).is_err();
+                match repair(&damaged) {
+                    Ok(None) => {
+                        assert!(!refuses, "{name} at {at}");
+                        sound += step;
+                    }
+                    Ok(Some(read_back)) => {
+                        assert!(refuses, "{name} at {at}");
+                        check_repaired(&journal, read_back);
+                        // The repaired log behaves like any other.
+                        let (facts, _) = read(&damaged).unwrap();
+                        assert!(matches!(facts.last_key_value(), Some((_, Fact::Repair(_)))));
+                        repaired += step;
+                    }
+                    Err(WalError::EndLost { .. }) => {
+                        assert!(refuses && sequence == 3, "{name} at {at}");
+                        refused += step;
+                    }
+                    Err(WalError::Version { .. }) => {
+                        assert!((8..12).contains(&at), "{name} at {at}")
+                    }
+                    Err(error) => panic!("{name} at {at}: {error}"),
+                }
+            }
+        }
+        // Repair is refused for the header of the last segment, and for the last records.
+        assert!(sound > 1000 && repaired > 5000 && refused < 500, "{sound} {repaired} {refused}");
+    }
+
+    #[test]
+    fn a_crash_in_the_middle_of_a_repair_loses_nothing() {
+        let (disk, journal) = log();
+        for (sequence, at) in [(1, 100), (1, 4126), (2, 8222), (3, 4126)] {
+            let damaged = flipped(&disk, &segment(sequence), at);
+            let operations = |disk: &MemoryDisk| {
+                disk.heal();
+                let read_back = repair(disk).unwrap().unwrap();
+                check_repaired(&journal, read_back);
+                disk.operations()
+            };
+            let all = operations(&damaged.after_power_cut(Loss::All, 0));
+            assert!(all > 8, "{all}");
+            for crash_at in 1..=all {
+                for loss in Loss::EACH {
+                    let running = damaged.after_power_cut(Loss::All, 0);
+                    running.crash_at(crash_at);
+                    let interrupted = repair(&running);
+                    assert!(interrupted.is_err() || crash_at == all, "at {crash_at} of {all}");
+                    let after = running.after_power_cut(loss, crash_at);
+                    // Repeating the repair has the same result as a restart.
+                    let again = after.after_power_cut(Loss::All, 0);
+                    match repair(&again) {
+                        Ok(Some(read_back)) => drop(check_repaired(&journal, read_back)),
+                        Ok(None) => drop(check_repaired(&journal, read(&again).unwrap())),
+                        Err(error) => panic!("at {crash_at} of {all}: {error}"),
+                    }
+                    // The repair has either not begun, or is now complete.
+                    let read_back = match read(&after) {
+                        Ok(read_back) => read_back,
+                        Err(WalError::Corrupt { .. }) => repair(&after).unwrap().unwrap(),
+                        Err(error) => panic!("at {crash_at} of {all}: {error}"),
+                    };
+                    check_repaired(&journal, read_back);
+                    let names = after.handle().list().unwrap();
+                    assert!(!names.iter().any(|name| name.starts_with("repair")), "{names:?}");
+                }
+            }
+        }
     }
 }

@@ -67,38 +67,6 @@ fn operations(making: Making) -> u64 {
 }
 
 #[test]
-fn a_snapshot_is_atomic_under_a_power_cut_at_any_operation() {
-    let (mut with, mut without) = (0, 0);
-    for (making, _) in MAKINGS {
-        let operations = operations(making);
-        assert!(operations >= 5, "{operations}");
-        for at in 1..=operations {
-            let (disk, older, contents) = with_older();
-            disk.crash_at(at);
-            assert!(making(&disk).is_err(), "operation {at} was reached");
-            for loss in Loss::EACH {
-                for seed in 0..6 {
-                    println!("power cut at operation {at}, loss {loss:?}, seed {seed}");
-                    let found = disk.after_power_cut(loss, at * 10 + seed);
-                    if check(&found, &older, &contents) {
-                        with += 1
-                    } else {
-                        without += 1
-                    }
-                    making(&found).unwrap();
-                    assert!(check(&found, &older, &contents));
-                }
-            }
-        }
-        // A snapshot is durable once it is reported.
-        let (disk, older, contents) = with_older();
-        making(&disk).unwrap();
-        assert!(check(&disk.after_power_cut(Loss::All, 0), &older, &contents));
-    }
-    assert!(with > 0 && without > 0, "{with} and {without}");
-}
-
-#[test]
 fn a_failed_operation_is_reported_and_leaves_no_file() {
     for (making, name) in MAKINGS {
         for how in [Failure::Io, Failure::Full, Failure::Short, Failure::Descriptors] {
@@ -192,4 +160,40 @@ fn a_received_snapshot_that_is_not_loaded_is_removed() {
     assert_eq!(receiver.take(&whole).unwrap(), Some(sent.bytes));
     let (info, _) = receiver.finish(CLUSTER).unwrap();
     assert_eq!(snapshot::list(&disk).unwrap(), [info]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_atomic_under_a_power_cut_at_any_operation() {
+        let (mut with, mut without) = (0, 0);
+        for (making, _) in MAKINGS {
+            let operations = operations(making);
+            assert!(operations >= 5, "{operations}");
+            for at in 1..=operations {
+                let (disk, older, contents) = with_older();
+                disk.crash_at(at);
+                assert!(making(&disk).is_err(), "operation {at} was reached");
+                for loss in Loss::EACH {
+                    for seed in 0..6 {
+                        println!("power cut at operation {at}, loss {loss:?}, seed {seed}");
+                        let found = disk.after_power_cut(loss, at * 10 + seed);
+                        if check(&found, &older, &contents) {
+                            with += 1
+                        } else {
+                            without += 1
+                        }
+                        making(&found).unwrap();
+                        assert!(check(&found, &older, &contents));
+                    }
+                }
+            }
+            // A snapshot is durable once it is reported.
+            let (disk, older, contents) = with_older();
+            making(&disk).unwrap();
+            assert!(check(&disk.after_power_cut(Loss::All, 0), &older, &contents));
+        }
+        assert!(with > 0 && without > 0, "{with} and {without}");
+    }
 }

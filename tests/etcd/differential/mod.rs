@@ -43,33 +43,6 @@ const ROUNDS: usize = 16;
 const REQUESTS_PER_ROUND: usize = 60;
 const WATCHES_PER_ROUND: usize = 6;
 
-#[test]
-fn random_requests_get_equal_responses() {
-    let seeds = std::env::var("KVORUM_ETCD_SEEDS").map_or(1, |count| count.parse().unwrap());
-    for seed in 0..seeds {
-        println!("seed {seed}");
-        let (mut pair, mut generator) = (Pair::start(seed), Generator::new(seed));
-        for _ in 0..ROUNDS {
-            let watches = pair.watch(generator.watches(WATCHES_PER_ROUND, pair.revision));
-            (0..REQUESTS_PER_ROUND).for_each(|_| generator.send_request(&mut pair));
-            pair.compare_watches(watches);
-            generator.compact(&mut pair);
-        }
-        // A generator whose requests all fail would prove nothing.
-        assert!(pair.revision > 200 && pair.errors.len() >= 9, "{:?}", pair.errors);
-    }
-}
-
-#[test]
-fn limits_locks_and_expiry_are_equal() {
-    let mut pair = Pair::start(0);
-    limits(&mut pair);
-    locks(&mut pair);
-    elections(&mut pair);
-    fragments(&mut pair);
-    expiry(&mut pair);
-}
-
 fn limits(pair: &mut Pair) {
     let reads = |count| vec![Operation::Range(get("a")); count];
     for count in [128, 129] {
@@ -137,4 +110,35 @@ fn expiry(pair: &mut Pair) {
     pair.send_and_await_expiry(9, &txn([attach("y2"), attach("y1")]));
     pair.compare(&get_from("y"));
     pair.compare_watches(watches);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_requests_get_equal_responses() {
+        let seeds = std::env::var("KVORUM_ETCD_SEEDS").map_or(1, |count| count.parse().unwrap());
+        for seed in 0..seeds {
+            println!("seed {seed}");
+            let (mut pair, mut generator) = (Pair::start(seed), Generator::new(seed));
+            for _ in 0..ROUNDS {
+                let watches = pair.watch(generator.watches(WATCHES_PER_ROUND, pair.revision));
+                (0..REQUESTS_PER_ROUND).for_each(|_| generator.send_request(&mut pair));
+                pair.compare_watches(watches);
+                generator.compact(&mut pair);
+            }
+            // A generator whose requests all fail would prove nothing.
+            assert!(pair.revision > 200 && pair.errors.len() >= 9, "{:?}", pair.errors);
+        }
+    }
+
+    #[test]
+    fn limits_locks_and_expiry_are_equal() {
+        let mut pair = Pair::start(0);
+        limits(&mut pair);
+        locks(&mut pair);
+        elections(&mut pair);
+        fragments(&mut pair);
+        expiry(&mut pair);
+    }
 }

@@ -45,60 +45,6 @@ fn a_request_over_a_limit_fails_alone() {
 }
 
 #[test]
-fn limits_can_be_raised_from_cluster_version_9_on() {
-    let writes = |count| txn((0..count).map(|it: u32| Operation::Put(put(&it.to_string(), ""))));
-    for (hold, expected) in [("none", 0), ("8", 9)] {
-        let flags = ["--etcd-request-bytes-max=4mb", "--etcd-txn-ops-max=5000"];
-        let node = Node::start(&[&flags[..], &["--hold-cluster-version", hold]].concat());
-        let client = node.client();
-        assert_eq!(code(put("k", &"v".repeat(4_000_000)).try_send(&client)), expected);
-        assert_eq!(code(writes(5000).try_send(&client)), expected);
-        assert_eq!(code(put("k", &"v".repeat(4 << 20)).try_send(&client)), 3);
-        assert_eq!(code(writes(5001).try_send(&client)), 3);
-    }
-}
-
-#[test]
-fn compressed_requests_are_accepted_within_the_limits() {
-    let node = Node::start(&[]);
-    let mut frames = Frames::connect(&node.endpoint);
-    for (stream, length) in [(1, 3 << 20), (3, 100_000)] {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-        encoder.write_all(&put("k", &"v".repeat(length)).encode_to_vec()).unwrap();
-        let message = encoder.finish().unwrap();
-        let prefix = u32::try_from(message.len()).unwrap().to_be_bytes();
-        frames.open(stream, PutRequest::PATH);
-        frames.send(DATA, 0, stream, &[&[1], &prefix[..], &message].concat());
-    }
-    assert_eq!(frames.next(DATA).0, 3);
-    let kv = get("k").send(&node.client()).kvs.remove(0);
-    assert_eq!((kv.version, kv.value.len()), (1, 100_000));
-}
-
-#[test]
-fn a_long_response_survives_a_compaction_or_breaks_off() {
-    // An eighth of the memory limit is too little to retain the values.
-    for (flags, is_whole) in [(&[][..], true), (&["--memory-max=96mb"], false)] {
-        let node = Node::start(flags);
-        fill(&node, 60);
-        let mut socket = TcpStream::connect(&node.endpoint).unwrap();
-        let body = r#"{"key":"aw==","range_end":"bA=="}"#;
-        let head = format!("Connection: close\r\nContent-Length: {}", body.len());
-        write!(socket, "POST /v3/kv/range HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
-        socket.read_exact(&mut [0; 1000]).unwrap();
-        let client = node.client();
-        DeleteRangeRequest { range_end: bytes("l"), ..delete("k") }.send(&client);
-        let revision = put("a", "").send(&client).header.unwrap().revision;
-        CompactionRequest { revision, physical: true }.send(&client);
-        client.call::<_, DefragmentResponse>("/etcdserverpb.Maintenance/Defragment", &()).unwrap();
-        let mut rest = Vec::new();
-        socket.read_to_end(&mut rest).unwrap();
-        assert_eq!(rest.len() > 80_000_000, is_whole);
-        assert_eq!(rest.ends_with(b"\r\n0\r\n\r\n"), is_whole);
-    }
-}
-
-#[test]
 fn a_canceled_lock_does_not_release_its_repetition_at_another_member() {
     let kvorum = Kvorum::start(3);
     let (leader, follower) =
@@ -126,33 +72,6 @@ fn a_canceled_lock_does_not_release_its_repetition_at_another_member() {
     assert_eq!(get_from("lock").send(&leader).kvs.pop().map(|kv| kv.key), Some(key));
 }
 
-#[test]
-fn floods_of_frames_are_refused() {
-    let node = Node::start(&[]);
-    let mut frames = Frames::connect(&node.endpoint);
-    (0..=4096).for_each(|number| frames.open(2 * number + 1, WATCH));
-    assert_eq!(frames.next(RST_STREAM), (8193, REFUSED_STREAM.into()));
-
-    // Each reset ends its call and its watch.
-    let mut frames = Frames::connect(&node.endpoint);
-    let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 0))) };
-    for stream in (1..20_000).step_by(2) {
-        frames.open(stream, WATCH);
-        frames.send_message(stream, &create);
-        frames.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
-    }
-    frames.open(20_001, RangeRequest::PATH);
-    frames.send_message(20_001, &get("k"));
-    while frames.next(DATA).0 != 20_001 {}
-
-    let mut frames = Frames::connect(&node.endpoint);
-    frames.send(HEADERS, 0, 1, &header(":method", "POST"));
-    let block = header("name", &"v".repeat(100)).repeat(50);
-    (0..40).for_each(|_| frames.send(CONTINUATION, 0, 1, &block));
-    frames.next(GOAWAY);
-    assert_eq!(node.redis("PING"), "+PONG");
-}
-
 /// Begins two watches of 12 MB, and returns the Consul port, whose listing needs their memory.
 fn watch_beside_listing() -> (Node, Frames, String) {
     let consul = free_address();
@@ -170,74 +89,6 @@ fn watch_beside_listing() -> (Node, Frames, String) {
     }
     frames.ping();
     (node, frames, consul)
-}
-
-#[test]
-fn a_client_that_opens_no_window_loses_its_memory_to_a_consul_listing() {
-    let (mut node, _frames, consul) = watch_beside_listing();
-    assert_eq!(crate::support::http::get(&consul, "/v1/kv/?recurse").status, 200);
-    assert!(node.server.terminate().stderr.contains("would exceed"));
-}
-
-#[test]
-fn a_consul_listing_waits_for_a_slow_client() {
-    const WINDOW_UPDATE: u8 = 8;
-    let (mut node, mut frames, consul) = watch_beside_listing();
-    // The window of the second watch stays closed.
-    (0..2).for_each(|stream| frames.send(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
-    let (start, mut received) = (std::time::Instant::now(), 0);
-    let mut read_until = |millis, bytes_per_milli: u128| {
-        until("the client has read", || {
-            let now = start.elapsed().as_millis();
-            while received < (now * bytes_per_milli).min(11_500_000) {
-                received += frames.next(DATA).1.len() as u128;
-            }
-            (now > millis).then_some(())
-        })
-    };
-    read_until(5500, 100);
-    let listing =
-        std::thread::spawn(move || crate::support::http::get(&consul, "/v1/kv/?recurse").status);
-    read_until(7000, 100);
-    assert!(!listing.is_finished());
-    read_until(0, 10_000);
-    drop(frames);
-    assert_eq!(listing.join().unwrap(), 200);
-    assert!(!node.server.terminate().stderr.contains("not reading"));
-}
-
-#[test]
-fn a_watcher_that_never_reads_costs_no_memory_and_loses_nothing() {
-    let http = free_address();
-    let node = Node::start(&["--http-listen", &http]);
-    let mut frames = Frames::connect(&node.endpoint);
-    frames.open(1, WATCH);
-    let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) };
-    frames.send_message(1, &create);
-    frames.ping();
-    let slow = node.client();
-    let (mut stream, _) = watch(&slow, watch_from("k", 0));
-    fill(&node, 40);
-    until("the metrics count the calls", || {
-        (metric(&http, "kvorum_etcd_requests_total{method=\"Put\",code=\"0\"}")? == 40.0)
-            .then_some(())
-    });
-    assert_eq!(metric(&http, "kvorum_etcd_watches"), Some(2.0));
-    assert!(metric(&http, "kvorum_memory_bytes{kind=\"buffers\"}").unwrap() < 10e6);
-    frames.ping();
-    let mut next = 2;
-    while next < 42 {
-        for event in stream.receive().unwrap().unwrap().events {
-            assert_eq!(event.kv.unwrap().mod_revision, next);
-            next += 1;
-        }
-    }
-    drop((frames, stream, slow));
-    until("the watches end", || (metric(&http, "kvorum_etcd_watches")? == 0.0).then_some(()));
-
-    // Too long to be kept, so it is read twice.
-    let all = get_from("k").send(&node.client());
-    assert_eq!((all.count, all.kvs.len(), &all.kvs[39].key[..]), (40, 40, &b"k39"[..]));
 }
 
 #[test]
@@ -332,4 +183,162 @@ fn calls_with_hasleader_wait_for_a_starting_cluster() {
         });
         assert!(stream.receive().unwrap().unwrap().created);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn limits_can_be_raised_from_cluster_version_9_on() {
+        let writes =
+            |count| txn((0..count).map(|it: u32| Operation::Put(put(&it.to_string(), ""))));
+        for (hold, expected) in [("none", 0), ("8", 9)] {
+            let flags = ["--etcd-request-bytes-max=4mb", "--etcd-txn-ops-max=5000"];
+            let node = Node::start(&[&flags[..], &["--hold-cluster-version", hold]].concat());
+            let client = node.client();
+            assert_eq!(code(put("k", &"v".repeat(4_000_000)).try_send(&client)), expected);
+            assert_eq!(code(writes(5000).try_send(&client)), expected);
+            assert_eq!(code(put("k", &"v".repeat(4 << 20)).try_send(&client)), 3);
+            assert_eq!(code(writes(5001).try_send(&client)), 3);
+        }
+    }
+
+    #[test]
+    fn compressed_requests_are_accepted_within_the_limits() {
+        let node = Node::start(&[]);
+        let mut frames = Frames::connect(&node.endpoint);
+        for (stream, length) in [(1, 3 << 20), (3, 100_000)] {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+            encoder.write_all(&put("k", &"v".repeat(length)).encode_to_vec()).unwrap();
+            let message = encoder.finish().unwrap();
+            let prefix = u32::try_from(message.len()).unwrap().to_be_bytes();
+            frames.open(stream, PutRequest::PATH);
+            frames.send(DATA, 0, stream, &[&[1], &prefix[..], &message].concat());
+        }
+        assert_eq!(frames.next(DATA).0, 3);
+        let kv = get("k").send(&node.client()).kvs.remove(0);
+        assert_eq!((kv.version, kv.value.len()), (1, 100_000));
+    }
+
+    #[test]
+    fn a_long_response_survives_a_compaction_or_breaks_off() {
+        // An eighth of the memory limit is too little to retain the values.
+        for (flags, is_whole) in [(&[][..], true), (&["--memory-max=96mb"], false)] {
+            let node = Node::start(flags);
+            fill(&node, 60);
+            let mut socket = TcpStream::connect(&node.endpoint).unwrap();
+            let body = r#"{"key":"aw==","range_end":"bA=="}"#;
+            let head = format!("Connection: close\r\nContent-Length: {}", body.len());
+            write!(socket, "POST /v3/kv/range HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+            socket.read_exact(&mut [0; 1000]).unwrap();
+            let client = node.client();
+            DeleteRangeRequest { range_end: bytes("l"), ..delete("k") }.send(&client);
+            let revision = put("a", "").send(&client).header.unwrap().revision;
+            CompactionRequest { revision, physical: true }.send(&client);
+            client
+                .call::<_, DefragmentResponse>("/etcdserverpb.Maintenance/Defragment", &())
+                .unwrap();
+            let mut rest = Vec::new();
+            socket.read_to_end(&mut rest).unwrap();
+            assert_eq!(rest.len() > 80_000_000, is_whole);
+            assert_eq!(rest.ends_with(b"\r\n0\r\n\r\n"), is_whole);
+        }
+    }
+
+    #[test]
+    fn floods_of_frames_are_refused() {
+        let node = Node::start(&[]);
+        let mut frames = Frames::connect(&node.endpoint);
+        (0..=4096).for_each(|number| frames.open(2 * number + 1, WATCH));
+        assert_eq!(frames.next(RST_STREAM), (8193, REFUSED_STREAM.into()));
+
+        // Each reset ends its call and its watch.
+        let mut frames = Frames::connect(&node.endpoint);
+        let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 0))) };
+        for stream in (1..20_000).step_by(2) {
+            frames.open(stream, WATCH);
+            frames.send_message(stream, &create);
+            frames.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
+        }
+        frames.open(20_001, RangeRequest::PATH);
+        frames.send_message(20_001, &get("k"));
+        while frames.next(DATA).0 != 20_001 {}
+
+        let mut frames = Frames::connect(&node.endpoint);
+        frames.send(HEADERS, 0, 1, &header(":method", "POST"));
+        let block = header("name", &"v".repeat(100)).repeat(50);
+        (0..40).for_each(|_| frames.send(CONTINUATION, 0, 1, &block));
+        frames.next(GOAWAY);
+        assert_eq!(node.redis("PING"), "+PONG");
+    }
+
+    #[test]
+    fn a_client_that_opens_no_window_loses_its_memory_to_a_consul_listing() {
+        let (mut node, _frames, consul) = watch_beside_listing();
+        assert_eq!(crate::support::http::get(&consul, "/v1/kv/?recurse").status, 200);
+        assert!(node.server.terminate().stderr.contains("would exceed"));
+    }
+
+    #[test]
+    fn a_consul_listing_waits_for_a_slow_client() {
+        const WINDOW_UPDATE: u8 = 8;
+        let (mut node, mut frames, consul) = watch_beside_listing();
+        // The window of the second watch stays closed.
+        (0..2)
+            .for_each(|stream| frames.send(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes()));
+        let (start, mut received) = (std::time::Instant::now(), 0);
+        let mut read_until = |millis, bytes_per_milli: u128| {
+            until("the client has read", || {
+                let now = start.elapsed().as_millis();
+                while received < (now * bytes_per_milli).min(11_500_000) {
+                    received += frames.next(DATA).1.len() as u128;
+                }
+                (now > millis).then_some(())
+            })
+        };
+        read_until(5500, 100);
+        let listing = std::thread::spawn(move || {
+            crate::support::http::get(&consul, "/v1/kv/?recurse").status
+        });
+        read_until(7000, 100);
+        assert!(!listing.is_finished());
+        read_until(0, 10_000);
+        drop(frames);
+        assert_eq!(listing.join().unwrap(), 200);
+        assert!(!node.server.terminate().stderr.contains("not reading"));
+    }
+
+    #[test]
+    fn a_watcher_that_never_reads_costs_no_memory_and_loses_nothing() {
+        let http = free_address();
+        let node = Node::start(&["--http-listen", &http]);
+        let mut frames = Frames::connect(&node.endpoint);
+        frames.open(1, WATCH);
+        let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) };
+        frames.send_message(1, &create);
+        frames.ping();
+        let slow = node.client();
+        let (mut stream, _) = watch(&slow, watch_from("k", 0));
+        fill(&node, 40);
+        until("the metrics count the calls", || {
+            (metric(&http, "kvorum_etcd_requests_total{method=\"Put\",code=\"0\"}")? == 40.0)
+                .then_some(())
+        });
+        assert_eq!(metric(&http, "kvorum_etcd_watches"), Some(2.0));
+        assert!(metric(&http, "kvorum_memory_bytes{kind=\"buffers\"}").unwrap() < 10e6);
+        frames.ping();
+        let mut next = 2;
+        while next < 42 {
+            for event in stream.receive().unwrap().unwrap().events {
+                assert_eq!(event.kv.unwrap().mod_revision, next);
+                next += 1;
+            }
+        }
+        drop((frames, stream, slow));
+        until("the watches end", || (metric(&http, "kvorum_etcd_watches")? == 0.0).then_some(()));
+
+        // Too long to be kept, so it is read twice.
+        let all = get_from("k").send(&node.client());
+        assert_eq!((all.count, all.kvs.len(), &all.kvs[39].key[..]), (40, 40, &b"k39"[..]));
+    }
 }

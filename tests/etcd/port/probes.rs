@@ -28,25 +28,6 @@ fn a_full_store_raises_the_alarm() {
 }
 
 #[test]
-fn each_member_lists_the_alarms_of_all_reachable_members() {
-    let mut kvorum = Kvorum::prepare(3, &["--memory-max=2mb"]);
-    kvorum.start_all();
-    let (client, value) = (kvorum.client(1), "v".repeat(60_000));
-    let await_alarms = |members: &[u64]| {
-        until("the alarms are listed", || {
-            let listed: AlarmResponse = client.call("/etcdserverpb.Maintenance/Alarm", &()).ok()?;
-            listed.alarms.iter().map(|alarm| &alarm.member_id).eq(members).then_some(())
-        });
-    };
-    assert!((0..100).any(|key| code(put(&key.to_string(), &value).try_send(&client)) == 8));
-    await_alarms(&[1, 2, 3]);
-    kvorum.cluster.kill(3);
-    await_alarms(&[1, 2]);
-    until("a key is deleted", || delete("0").try_send(&client).ok());
-    await_alarms(&[]);
-}
-
-#[test]
 fn an_unfinished_import_is_not_ready() {
     let node = Node::start(&[]);
     for (last, expected) in [(false, [503, 503, 200, 200]), (true, [200; 4])] {
@@ -82,4 +63,28 @@ fn a_member_without_a_quorum_is_alive_and_reports_that() {
         client.call::<_, HealthCheckResponse>(HEALTH_CHECK, &request)
     };
     assert_eq!((check("").unwrap().status, code(check("other"))), (1, 5));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn each_member_lists_the_alarms_of_all_reachable_members() {
+        let mut kvorum = Kvorum::prepare(3, &["--memory-max=2mb"]);
+        kvorum.start_all();
+        let (client, value) = (kvorum.client(1), "v".repeat(60_000));
+        let await_alarms = |members: &[u64]| {
+            until("the alarms are listed", || {
+                let listed: AlarmResponse =
+                    client.call("/etcdserverpb.Maintenance/Alarm", &()).ok()?;
+                listed.alarms.iter().map(|alarm| &alarm.member_id).eq(members).then_some(())
+            });
+        };
+        assert!((0..100).any(|key| code(put(&key.to_string(), &value).try_send(&client)) == 8));
+        await_alarms(&[1, 2, 3]);
+        kvorum.cluster.kill(3);
+        await_alarms(&[1, 2]);
+        until("a key is deleted", || delete("0").try_send(&client).ok());
+        await_alarms(&[]);
+    }
 }

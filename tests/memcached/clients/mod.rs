@@ -157,11 +157,3 @@ fn check_with_credentials(tls: &str, libraries: &[Library<'_>]) {
         library.start(&address, &credentials).check("features");
     }
 }
-
-#[test]
-fn pymemcache_python_memcached_and_memjs() {
-    let pymemcache = Library::python("pymemcache");
-    let memjs = Library { interpreter: "node", script: "client.js", name: "memjs" };
-    check_on_cluster(&[pymemcache, Library::python("python-memcached"), memjs]);
-    check_with_credentials("optional", &[pymemcache, memjs]);
-}

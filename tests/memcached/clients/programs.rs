@@ -49,3 +49,11 @@ fn dalli_with_the_meta_protocol() {
     }
     check_on_cluster(&[Library { interpreter: &ruby, script: "client.rb", name: "dalli-meta" }]);
 }
+
+#[test]
+fn pymemcache_python_memcached_and_memjs() {
+    let pymemcache = Library::python("pymemcache");
+    let memjs = Library { interpreter: "node", script: "client.js", name: "memjs" };
+    check_on_cluster(&[pymemcache, Library::python("python-memcached"), memjs]);
+    check_with_credentials("optional", &[pymemcache, memjs]);
+}

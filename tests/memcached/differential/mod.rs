@@ -67,24 +67,6 @@ fn compare(address: &str, first_seed: u64) {
 }
 
 #[test]
-fn a_single_node_replies_like_memcached() {
-    let (_node, address) = node(&FLAGS);
-    compare(&address, 0);
-}
-
-#[test]
-fn a_node_with_cold_values_replies_like_memcached() {
-    let (_node, address) = node(&[&FLAGS[..], &["--spill-everything=true"]].concat());
-    compare(&address, 2 << 32);
-}
-
-#[test]
-fn a_follower_replies_like_memcached() {
-    let (cluster, addresses) = cluster(&[&FLAGS[..], &["--election-timeout-ms", "1000"]].concat());
-    compare(&addresses[cluster.followers()[0] - 1], 1 << 32);
-}
-
-#[test]
 fn unusual_requests_lose_no_data() {
     let (_node, address) = node(&FLAGS);
     let mut client = Raw::connect(&address);
@@ -102,16 +84,39 @@ fn unusual_requests_lose_no_data() {
     }
 }
 
-#[test]
-fn the_items_of_a_transaction_keep_the_reply_limit() {
-    let (node, _) = node(&[]);
-    let (mut client, count) = (node.raw(), REPLY_BYTES_MAX / VALUE_BYTES_ORDINARY);
-    client.send(encode_text(&["SET", "a", &"x".repeat(VALUE_BYTES_ORDINARY)]).as_bytes());
-    client.send(format!("MULTI\r\n{}EXEC\r\n", "MCGETEX a\r\n".repeat(count)).as_bytes());
-    while !client.line().unwrap().starts_with('*') {}
-    for _ in 1..count {
-        assert_eq!(client.resp_reply().unwrap().header, "*1");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_single_node_replies_like_memcached() {
+        let (_node, address) = node(&FLAGS);
+        compare(&address, 0);
     }
-    let last = client.resp_reply().unwrap().header;
-    assert!(last.starts_with("-ERR the reply is over the limit"), "{last}");
+
+    #[test]
+    fn a_node_with_cold_values_replies_like_memcached() {
+        let (_node, address) = node(&[&FLAGS[..], &["--spill-everything=true"]].concat());
+        compare(&address, 2 << 32);
+    }
+
+    #[test]
+    fn a_follower_replies_like_memcached() {
+        let (cluster, addresses) =
+            cluster(&[&FLAGS[..], &["--election-timeout-ms", "1000"]].concat());
+        compare(&addresses[cluster.followers()[0] - 1], 1 << 32);
+    }
+
+    #[test]
+    fn the_items_of_a_transaction_keep_the_reply_limit() {
+        let (node, _) = node(&[]);
+        let (mut client, count) = (node.raw(), REPLY_BYTES_MAX / VALUE_BYTES_ORDINARY);
+        client.send(encode_text(&["SET", "a", &"x".repeat(VALUE_BYTES_ORDINARY)]).as_bytes());
+        client.send(format!("MULTI\r\n{}EXEC\r\n", "MCGETEX a\r\n".repeat(count)).as_bytes());
+        while !client.line().unwrap().starts_with('*') {}
+        for _ in 1..count {
+            assert_eq!(client.resp_reply().unwrap().header, "*1");
+        }
+        let last = client.resp_reply().unwrap().header;
+        assert!(last.starts_with("-ERR the reply is over the limit"), "{last}");
+    }
 }

@@ -54,67 +54,6 @@ fn compare(
 }
 
 #[test]
-fn a_directory_of_redis_7_arrives_also_compressed() {
-    let options = ["--aof-timestamp-enabled", "yes", "--appendfilename", "my data.aof"];
-    let source = compare("redis-server", Release::Redis7, &options, true, "appendonlydir");
-    let (copy, server) = (tempfile::tempdir().unwrap(), Server::start(&[]));
-    import(&server, &[], copy.path()).fails(&["no AOF manifest"]);
-    for entry in fs::read_dir(source.path("appendonlydir")).unwrap().map(Result::unwrap) {
-        let name = copy.path().join(entry.file_name()).with_added_extension("gz");
-        fs::write(name, gzip(&fs::read(entry.path()).unwrap())).unwrap();
-    }
-    import(&server, &[], &copy.path().join("my data.aof.manifest.gz")).line();
-    assert_equal(source.client(), connect(server.address()), Release::Redis7);
-    fs::remove_file(copy.path().join("my data.aof.2.base.rdb.gz")).unwrap();
-    import(&server, &["--replace"], copy.path()).fails(&["base.rdb: No such file"]);
-}
-
-#[test]
-fn a_single_file_of_redis_6_with_a_preamble_and_scripts_arrives() {
-    let Some(redis) = program("redis6", "redis-server") else { return };
-    let options = ["--lua-replicate-commands", "no"];
-    let source = compare(&redis, Release::Redis6, &options, true, "appendonly.aof");
-    assert!(fs::read(source.path("appendonly.aof")).unwrap().windows(4).any(|it| it == b"EVAL"));
-}
-
-#[test]
-fn a_directory_of_redis_8_without_a_preamble_arrives() {
-    let Some(redis) = program("redis8", "redis-server") else { return };
-    compare(&redis, Release::FieldTtls, &["--aof-use-rdb-preamble", "no"], true, "appendonlydir");
-}
-
-#[test]
-fn a_directory_of_valkey_9_that_was_never_rewritten_arrives() {
-    let Some(valkey) = program("valkey", "valkey-server") else { return };
-    compare(&valkey, Release::FieldTtls, &[], false, "appendonlydir");
-}
-
-#[test]
-fn nothing_expires_during_the_replay() {
-    let marker = [vec![250], string("aof-preamble"), string("1")].concat();
-    let preamble = rdb(9, &[&marker, &expiry(5), &string_key("saved", "1")]);
-    // Enough commands for each key to be continued in a later request.
-    let filler = vec!["SET filler 1"; 5000].join("; ");
-    let commands = aof(&format!(
-        "SET kept 1 PXAT 5; SET lost 1; PEXPIREAT lost 5; HSET h f 1; HPEXPIREAT h 5 FIELDS 1 f; \
-         SETEX relative 99999 1; {filler}; INCR kept; PERSIST kept; INCR lost; INCR saved; \
-         PEXPIREAT saved {LATER}; HINCRBY h f 1; HPERSIST h FIELDS 1 f"
-    ));
-    let server = Server::start(&[]);
-    let client = &mut connect(server.address());
-    for import in [import_file, import_pipe] {
-        let ran = import(&server, &["--replace"], &[&preamble[..], &commands].concat());
-        assert_eq!(ran.line(), "imported 1 key, 5013 commands");
-        assert_eq!(
-            ask::<Vec<Option<u8>>>(client, "MGET kept saved lost"),
-            [Some(2), Some(2), None]
-        );
-        assert_eq!((ask(client, "PTTL kept"), ask(client, "HGET h f")), (-1_i64, 2_u8));
-        assert!(ask::<i64>(client, "TTL relative") > 0);
-    }
-}
-
-#[test]
 fn the_target_must_be_empty_or_replaced() {
     let (server, file) = (Server::start(&[]), aof("INCR n"));
     let client = &mut connect(server.address());
@@ -188,22 +127,99 @@ fn commands_that_exceed_a_request_are_split() {
     assert_equal(source.client(), connect(server.address()), Release::Redis7);
 }
 
-#[test]
-fn each_command_is_applied_once_across_failovers() {
-    const ROUND: usize = 9000;
-    let mut cluster = Cluster::start(3);
-    let mut child = spawn(&cluster.servers(), &["import", "--timeout-ms=60000", "-"]);
-    let round = aof("INCR n").repeat(ROUND);
-    for rounds in 1..=2 {
-        let leader = cluster.leader();
-        let logged = cluster.node(leader).status_number("last");
-        // The kill finds the second of this round's requests in flight, or about to be.
-        child.send(&round);
-        let setup = if rounds == 1 { 2 } else { 0 };
-        cluster.node(leader).wait_for_status("last", |last| last > logged + setup);
-        cluster.kill(leader);
-        cluster.start_node(leader);
+mod programs {
+    use super::*;
+
+    #[test]
+    fn a_single_file_of_redis_6_with_a_preamble_and_scripts_arrives() {
+        let Some(redis) = program("redis6", "redis-server") else { return };
+        let options = ["--lua-replicate-commands", "no"];
+        let source = compare(&redis, Release::Redis6, &options, true, "appendonly.aof");
+        assert!(
+            fs::read(source.path("appendonly.aof")).unwrap().windows(4).any(|it| it == b"EVAL")
+        );
     }
-    assert_eq!(Ran::of(child).line(), format!("imported 0 keys, {} commands", 2 * ROUND));
-    assert_eq!(cluster.text(cluster.leader()).ask("GET n"), format!("VALUE {}", 2 * ROUND));
+
+    #[test]
+    fn a_directory_of_valkey_9_that_was_never_rewritten_arrives() {
+        let Some(valkey) = program("valkey", "valkey-server") else { return };
+        compare(&valkey, Release::FieldTtls, &[], false, "appendonlydir");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_directory_of_redis_7_arrives_also_compressed() {
+        let options = ["--aof-timestamp-enabled", "yes", "--appendfilename", "my data.aof"];
+        let source = compare("redis-server", Release::Redis7, &options, true, "appendonlydir");
+        let (copy, server) = (tempfile::tempdir().unwrap(), Server::start(&[]));
+        import(&server, &[], copy.path()).fails(&["no AOF manifest"]);
+        for entry in fs::read_dir(source.path("appendonlydir")).unwrap().map(Result::unwrap) {
+            let name = copy.path().join(entry.file_name()).with_added_extension("gz");
+            fs::write(name, gzip(&fs::read(entry.path()).unwrap())).unwrap();
+        }
+        import(&server, &[], &copy.path().join("my data.aof.manifest.gz")).line();
+        assert_equal(source.client(), connect(server.address()), Release::Redis7);
+        fs::remove_file(copy.path().join("my data.aof.2.base.rdb.gz")).unwrap();
+        import(&server, &["--replace"], copy.path()).fails(&["base.rdb: No such file"]);
+    }
+
+    #[test]
+    fn a_directory_of_redis_8_without_a_preamble_arrives() {
+        let Some(redis) = program("redis8", "redis-server") else { return };
+        compare(
+            &redis,
+            Release::FieldTtls,
+            &["--aof-use-rdb-preamble", "no"],
+            true,
+            "appendonlydir",
+        );
+    }
+
+    #[test]
+    fn nothing_expires_during_the_replay() {
+        let marker = [vec![250], string("aof-preamble"), string("1")].concat();
+        let preamble = rdb(9, &[&marker, &expiry(5), &string_key("saved", "1")]);
+        // Enough commands for each key to be continued in a later request.
+        let filler = vec!["SET filler 1"; 5000].join("; ");
+        let commands = aof(&format!(
+            "SET kept 1 PXAT 5; SET lost 1; PEXPIREAT lost 5; HSET h f 1; HPEXPIREAT h 5 FIELDS 1 \
+             f; SETEX relative 99999 1; {filler}; INCR kept; PERSIST kept; INCR lost; INCR saved; \
+             PEXPIREAT saved {LATER}; HINCRBY h f 1; HPERSIST h FIELDS 1 f"
+        ));
+        let server = Server::start(&[]);
+        let client = &mut connect(server.address());
+        for import in [import_file, import_pipe] {
+            let ran = import(&server, &["--replace"], &[&preamble[..], &commands].concat());
+            assert_eq!(ran.line(), "imported 1 key, 5013 commands");
+            assert_eq!(
+                ask::<Vec<Option<u8>>>(client, "MGET kept saved lost"),
+                [Some(2), Some(2), None]
+            );
+            assert_eq!((ask(client, "PTTL kept"), ask(client, "HGET h f")), (-1_i64, 2_u8));
+            assert!(ask::<i64>(client, "TTL relative") > 0);
+        }
+    }
+
+    #[test]
+    fn each_command_is_applied_once_across_failovers() {
+        const ROUND: usize = 9000;
+        let mut cluster = Cluster::start(3);
+        let mut child = spawn(&cluster.servers(), &["import", "--timeout-ms=60000", "-"]);
+        let round = aof("INCR n").repeat(ROUND);
+        for rounds in 1..=2 {
+            let leader = cluster.leader();
+            let logged = cluster.node(leader).status_number("last");
+            // The kill finds the second of this round's requests in flight, or about to be.
+            child.send(&round);
+            let setup = if rounds == 1 { 2 } else { 0 };
+            cluster.node(leader).wait_for_status("last", |last| last > logged + setup);
+            cluster.kill(leader);
+            cluster.start_node(leader);
+        }
+        assert_eq!(Ran::of(child).line(), format!("imported 0 keys, {} commands", 2 * ROUND));
+        assert_eq!(cluster.text(cluster.leader()).ask("GET n"), format!("VALUE {}", 2 * ROUND));
+    }
 }

@@ -43,57 +43,6 @@ fn keeping(command: &str) -> String {
 }
 
 #[test]
-fn a_missing_permission_is_found() {
-    let sources = Sources::of("redis-server", |client| {
-        run(client, &format!("SET a 1; RPUSH large {} x", noise(1, 400_000)));
-    });
-    let server = Server::start(&[]);
-    let (client, user) =
-        (&mut connect(server.address()), format!("redis://u:p@{}", server.address()));
-    for command in &sources.commands {
-        for (denied, command) in [("set", command.clone()), ("renamenx", keeping(command))] {
-            run(client, &format!("ACL SETUSER u on >p ~* +@all -{denied}"));
-            cli(&user, &format!("{command} --dry-run")).fails(&[denied, "ACL SETUSER"]);
-        }
-    }
-    assert_eq!(ask::<u8>(client, "DBSIZE"), 0);
-    run(client, "SET b 1; ACL SETUSER u +@all -flushall");
-    cli(&user, &format!("{} --replace --dry-run", sources.commands[1])).fails(&["flushall"]);
-}
-
-#[test]
-fn rejected_data_is_found_and_can_be_skipped() {
-    let Some(redis) = program("redis8", "redis-server") else { return };
-    let sources = Sources::of(&redis, |client| {
-        run(client, &format!("SET a 1; ARSET small 0 x; ARSET large 0 {} x", noise(1, 400_000)));
-        load_library(client, "theirs");
-    });
-    let server = Server::start(&["--hold-cluster-version", "8"]);
-    let client = &mut connect(server.address());
-    load_library(client, "ours");
-    for command in &sources.commands {
-        let ran = cli(server.address(), &format!("{command} --dry-run"));
-        ran.fails(&["--skip-unsupported"]);
-        assert!(!ran.stderr.contains("skipp"), "{}", ran.stderr);
-        for flags in ["--skip-unsupported --dry-run", "--skip-unsupported"] {
-            let ran = cli(server.address(), &format!("{command} {flags}"));
-            ran.line();
-            ran.warns("\"small\": an array needs cluster version 9");
-            ran.warns("\"large\": an array needs cluster version 9");
-            ran.warns("Function f already exists");
-        }
-        assert_eq!(ask::<u8>(client, "DEL a small large"), 1);
-    }
-
-    let stream = format!("XADD s 1 f {}; XGROUP CREATE s g 0", noise(1, 400_000));
-    run(&mut sources.redis.client(), &format!("{stream}; XNACK s g FAIL IDS 1 1-0 FORCE; SAVE"));
-    for command in &sources.commands[..3] {
-        let dry_run = format!("{command} --skip-unsupported --dry-run");
-        cli(server.address(), &dry_run).fails(&["key \"s\"", "upgrade the target"]);
-    }
-}
-
-#[test]
 fn a_function_name_that_is_in_use_does_not_stop_a_copy_that_keeps_existing_keys() {
     let sources = Sources::of("redis-server", |client| {
         run(client, "SET a 1");
@@ -116,5 +65,66 @@ fn a_selection_that_matches_nothing_is_an_error() {
     let server = Server::start(&[]);
     for flags in ["--key typo", "--database 1 --dry-run", "--functions"] {
         cli(server.address(), &format!("{} {flags}", sources.commands[3])).fails(&["nothing in"]);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_missing_permission_is_found() {
+        let sources = Sources::of("redis-server", |client| {
+            run(client, &format!("SET a 1; RPUSH large {} x", noise(1, 400_000)));
+        });
+        let server = Server::start(&[]);
+        let (client, user) =
+            (&mut connect(server.address()), format!("redis://u:p@{}", server.address()));
+        for command in &sources.commands {
+            for (denied, command) in [("set", command.clone()), ("renamenx", keeping(command))] {
+                run(client, &format!("ACL SETUSER u on >p ~* +@all -{denied}"));
+                cli(&user, &format!("{command} --dry-run")).fails(&[denied, "ACL SETUSER"]);
+            }
+        }
+        assert_eq!(ask::<u8>(client, "DBSIZE"), 0);
+        run(client, "SET b 1; ACL SETUSER u +@all -flushall");
+        cli(&user, &format!("{} --replace --dry-run", sources.commands[1])).fails(&["flushall"]);
+    }
+
+    #[test]
+    fn rejected_data_is_found_and_can_be_skipped() {
+        let Some(redis) = program("redis8", "redis-server") else { return };
+        let sources = Sources::of(&redis, |client| {
+            run(
+                client,
+                &format!("SET a 1; ARSET small 0 x; ARSET large 0 {} x", noise(1, 400_000)),
+            );
+            load_library(client, "theirs");
+        });
+        let server = Server::start(&["--hold-cluster-version", "8"]);
+        let client = &mut connect(server.address());
+        load_library(client, "ours");
+        for command in &sources.commands {
+            let ran = cli(server.address(), &format!("{command} --dry-run"));
+            ran.fails(&["--skip-unsupported"]);
+            assert!(!ran.stderr.contains("skipp"), "{}", ran.stderr);
+            for flags in ["--skip-unsupported --dry-run", "--skip-unsupported"] {
+                let ran = cli(server.address(), &format!("{command} {flags}"));
+                ran.line();
+                ran.warns("\"small\": an array needs cluster version 9");
+                ran.warns("\"large\": an array needs cluster version 9");
+                ran.warns("Function f already exists");
+            }
+            assert_eq!(ask::<u8>(client, "DEL a small large"), 1);
+        }
+
+        let stream = format!("XADD s 1 f {}; XGROUP CREATE s g 0", noise(1, 400_000));
+        run(
+            &mut sources.redis.client(),
+            &format!("{stream}; XNACK s g FAIL IDS 1 1-0 FORCE; SAVE"),
+        );
+        for command in &sources.commands[..3] {
+            let dry_run = format!("{command} --skip-unsupported --dry-run");
+            cli(server.address(), &dry_run).fails(&["key \"s\"", "upgrade the target"]);
+        }
     }
 }

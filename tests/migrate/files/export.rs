@@ -59,44 +59,51 @@ fn a_stream_whose_encoding_differs_between_releases_is_written_for_the_chosen_on
     loads(&redis, &export(&server, &["--redis-version", "8.8"]));
 }
 
-#[test]
-fn valkey_9_receives_field_ttls_and_streams_in_its_own_encodings() {
-    let Some(valkey) = program("valkey", "valkey-server") else { return };
-    let server = Server::start(&[]);
-    let client = &mut connect(server.address());
-    run(client, &format!("XADD s 1 a {} b after", noise(1, 16378)));
-    run(client, &format!("HSET user a 1 b 2; HPEXPIREAT user {LATER} FIELDS 1 a"));
-    let loaded = Source::loading(&valkey, &export(&server, &["--redis-version=valkey-9"]).stdout);
-    let running = Source::start(&valkey, &[]);
-    let urls = [&running, &loaded].map(|it| format!("redis://{}", it.redis.address()));
-    assert_eq!(Ran::of(spawn(server.address(), &["export", "--to", &urls[0]])).stderr, "");
-    for url in urls {
-        Ran::of(spawn(server.address(), &["verify", "--against", &url])).line();
-    }
-}
+mod programs {
+    use super::*;
 
-#[test]
-fn a_file_with_documents_has_a_format_that_valkey_reads() {
-    let Some(checker) = program("valkey", "valkey-check-rdb") else { return };
-    let server = Server::start(&[]);
-    let client = &mut connect(server.address());
-    let check = |flags: &[&str]| {
-        let (exported, file) = (export(&server, flags), tempfile::NamedTempFile::new().unwrap());
-        // valkey-json reads the encoding 3, which is the text.
-        let document = module("ReJSON-RL", 3, "[1]");
-        assert!(exported.stdout.windows(document.len()).any(|it| it == document), "{flags:?}");
-        fs::write(&file, &exported.stdout).unwrap();
-        let report =
-            String::from_utf8(Command::new(&checker).arg(file.path()).run().stdout).unwrap();
-        assert!(report.contains("RDB looks OK") && report.contains(" 1 keys read"), "{report}");
-        exported
-    };
-    run(client, "JSON.SET doc $ [1]");
-    check(&[]).warns("JSON module");
-    run(client, "BF.ADD filter a");
-    for release in ["--redis-version=valkey-8", "--redis-version=valkey-9"] {
-        let refused = Ran::of(spawn(server.address(), &["export", "--format=rdb", "-", release]));
-        refused.fails(&["\"filter\"", "Bloom filter", "--skip-unsupported"]);
-        check(&[release, "--skip-unsupported"]).warns("Bloom filters are left out");
+    #[test]
+    fn valkey_9_receives_field_ttls_and_streams_in_its_own_encodings() {
+        let Some(valkey) = program("valkey", "valkey-server") else { return };
+        let server = Server::start(&[]);
+        let client = &mut connect(server.address());
+        run(client, &format!("XADD s 1 a {} b after", noise(1, 16378)));
+        run(client, &format!("HSET user a 1 b 2; HPEXPIREAT user {LATER} FIELDS 1 a"));
+        let loaded =
+            Source::loading(&valkey, &export(&server, &["--redis-version=valkey-9"]).stdout);
+        let running = Source::start(&valkey, &[]);
+        let urls = [&running, &loaded].map(|it| format!("redis://{}", it.redis.address()));
+        assert_eq!(Ran::of(spawn(server.address(), &["export", "--to", &urls[0]])).stderr, "");
+        for url in urls {
+            Ran::of(spawn(server.address(), &["verify", "--against", &url])).line();
+        }
+    }
+
+    #[test]
+    fn a_file_with_documents_has_a_format_that_valkey_reads() {
+        let Some(checker) = program("valkey", "valkey-check-rdb") else { return };
+        let server = Server::start(&[]);
+        let client = &mut connect(server.address());
+        let check = |flags: &[&str]| {
+            let (exported, file) =
+                (export(&server, flags), tempfile::NamedTempFile::new().unwrap());
+            // valkey-json reads the encoding 3, which is the text.
+            let document = module("ReJSON-RL", 3, "[1]");
+            assert!(exported.stdout.windows(document.len()).any(|it| it == document), "{flags:?}");
+            fs::write(&file, &exported.stdout).unwrap();
+            let report =
+                String::from_utf8(Command::new(&checker).arg(file.path()).run().stdout).unwrap();
+            assert!(report.contains("RDB looks OK") && report.contains(" 1 keys read"), "{report}");
+            exported
+        };
+        run(client, "JSON.SET doc $ [1]");
+        check(&[]).warns("JSON module");
+        run(client, "BF.ADD filter a");
+        for release in ["--redis-version=valkey-8", "--redis-version=valkey-9"] {
+            let refused =
+                Ran::of(spawn(server.address(), &["export", "--format=rdb", "-", release]));
+            refused.fails(&["\"filter\"", "Bloom filter", "--skip-unsupported"]);
+            check(&[release, "--skip-unsupported"]).warns("Bloom filters are left out");
+        }
     }
 }

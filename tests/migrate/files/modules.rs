@@ -42,37 +42,42 @@ fn a_document_in_cbor_is_imported_with_the_commands_after_it() {
     );
 }
 
-#[test]
-fn values_over_the_limit_of_an_argument_return_from_each_kind_of_export() {
-    let server = Server::start(&["--value-bytes-max", "300000"]);
-    let client = &mut connect(server.address());
-    run(client, "JSON.SET long $ []; BF.RESERVE wide 0.01 600000; JSON.SET j $ {}; BF.ADD f a");
-    for at in 1..=3 {
-        let text = noise(at, 250_000);
-        run(client, &format!(r#"JSON.ARRAPPEND long $ "é\"{text}"; PEXPIREAT long {LATER}"#));
-        run(client, &format!("BF.LOADCHUNK wide {} {text}", 1 + at * text.len()));
-    }
-    let contents = |client: &mut Connection| {
-        let read = |key| ["DUMP", "PEXPIRETIME"].map(|it| ask(client, &format!("{it} {key}")));
-        ["long", "wide", "j", "f"].map::<_, [redis::Value; 2]>(read)
-    };
-    let (expected, directory) = (contents(client), tempfile::tempdir().unwrap());
-    let (backup, tool) =
-        (directory.path().join("backup"), |it: &[&str]| Ran::of(spawn(server.address(), it)));
-    tool(&["backup", text(&backup)]).line();
-    for exported in [
-        export(&server, &["--redis-version", "7.4"]),
-        tool(&["export", "-"]),
-        tool(&["export", "--from", text(&backup), "-"]),
-    ] {
-        run(client, "FLUSHALL");
-        assert!(import_file(&server, &[], &exported.stdout).line().starts_with("imported 4 "));
-        assert!(contents(client) == expected);
-    }
+mod slow {
+    use super::*;
 
-    tool(&["export", "--format=rdb", "-"]).fails(&["is a Bloom filter", "--redis-version 7.4"]);
-    export(&server, &["--skip-unsupported"]).warns("Bloom filters are left out");
-    let plain = Source::start("redis-server", &[]);
-    tool(&["export", "--to", &format!("redis://{}", plain.redis.address())]).fails(&["the module"]);
-    import_file(&server, &[], br#"{"key":"bad","json":["{"]}"#).warns("invalid document");
+    #[test]
+    fn values_over_the_limit_of_an_argument_return_from_each_kind_of_export() {
+        let server = Server::start(&["--value-bytes-max", "300000"]);
+        let client = &mut connect(server.address());
+        run(client, "JSON.SET long $ []; BF.RESERVE wide 0.01 600000; JSON.SET j $ {}; BF.ADD f a");
+        for at in 1..=3 {
+            let text = noise(at, 250_000);
+            run(client, &format!(r#"JSON.ARRAPPEND long $ "é\"{text}"; PEXPIREAT long {LATER}"#));
+            run(client, &format!("BF.LOADCHUNK wide {} {text}", 1 + at * text.len()));
+        }
+        let contents = |client: &mut Connection| {
+            let read = |key| ["DUMP", "PEXPIRETIME"].map(|it| ask(client, &format!("{it} {key}")));
+            ["long", "wide", "j", "f"].map::<_, [redis::Value; 2]>(read)
+        };
+        let (expected, directory) = (contents(client), tempfile::tempdir().unwrap());
+        let (backup, tool) =
+            (directory.path().join("backup"), |it: &[&str]| Ran::of(spawn(server.address(), it)));
+        tool(&["backup", text(&backup)]).line();
+        for exported in [
+            export(&server, &["--redis-version", "7.4"]),
+            tool(&["export", "-"]),
+            tool(&["export", "--from", text(&backup), "-"]),
+        ] {
+            run(client, "FLUSHALL");
+            assert!(import_file(&server, &[], &exported.stdout).line().starts_with("imported 4 "));
+            assert!(contents(client) == expected);
+        }
+
+        tool(&["export", "--format=rdb", "-"]).fails(&["is a Bloom filter", "--redis-version 7.4"]);
+        export(&server, &["--skip-unsupported"]).warns("Bloom filters are left out");
+        let plain = Source::start("redis-server", &[]);
+        tool(&["export", "--to", &format!("redis://{}", plain.redis.address())])
+            .fails(&["the module"]);
+        import_file(&server, &[], br#"{"key":"bad","json":["{"]}"#).warns("invalid document");
+    }
 }

@@ -29,30 +29,6 @@ fn there_and_back(program: &str, release: Release, loader: &str, flags: &[&str])
     assert_equal(source.client(), Source::loading(loader, &exported.stdout).client(), release);
 }
 
-#[test]
-fn redis_6_data_arrives_and_returns() {
-    let Some(redis) = program("redis6", "redis-server") else { return };
-    there_and_back(&redis, Release::Redis6, "redis-server", &[]);
-}
-
-#[test]
-fn redis_7_data_arrives_and_returns() {
-    there_and_back("redis-server", Release::Redis7, "redis-server", &[]);
-}
-
-#[test]
-fn redis_8_data_arrives_and_returns() {
-    let Some(redis) = program("redis8", "redis-server") else { return };
-    there_and_back(&redis, Release::FieldTtls, &redis, &["--redis-version", "7.4"]);
-}
-
-#[test]
-fn valkey_9_data_arrives_and_returns() {
-    let Some(valkey) = program("valkey", "valkey-server") else { return };
-    there_and_back(&valkey, Release::FieldTtls, &valkey, &[]);
-    there_and_back(&valkey, Release::FieldTtls, &valkey, &["--redis-version", "valkey-9"]);
-}
-
 /// Returns a file of Redis 5 with each opcode, and with the encodings that only old servers write.
 fn old_file() -> Vec<u8> {
     let mut records = vec![
@@ -244,25 +220,58 @@ fn a_value_that_the_server_rejects_is_named() {
     ran.fails(&[r#"offset 14, key "twice": ERR Bad data format"#]);
 }
 
-#[test]
-fn data_that_does_not_fit_is_refused_beforehand() {
-    let source = Source::start("redis-server", &[]);
-    fill(&mut source.client(), Release::Redis7);
-    let script = "for i = 1, 5000 do redis.call('SET', 's' .. i, 'value' .. i, 'EX', 9999) \
-                  redis.call('HSET', 'h' .. i, 'name', 'Ada', 'number', i) end";
-    redis::cmd("EVAL").arg(script).arg(0).exec(&mut source.client()).unwrap();
-    let file = source.save();
-    let small = Server::start(&["--memory-max", "2MiB"]);
-    let refused = import(&small, &[], &file);
-    refused.fails(&["the keys need about", "of --memory-max 2.0 MiB", "nothing was imported"]);
-    assert_eq!(small.status_number("keys"), 0);
-    import_pipe(&small, &[], &fs::read(&file).unwrap()).warns("the data may not fit");
-    import(&small, &["--ignore-memory-max"], &file).fails(&["MEMORY_LIMIT"]);
+mod programs {
+    use super::*;
 
-    let roomy = Server::start(&["--memory-max", "8MiB"]);
-    import(&roomy, &[], &file).line();
-    let estimate = refused.stderr.split("about ").nth(1).and_then(|rest| rest.split(' ').next());
-    let actual = roomy.status_number("memory_bytes") as f64 / f64::from(1 << 20);
-    let ratio = estimate.unwrap().parse::<f64>().unwrap() / actual;
-    assert!((0.9..1.1).contains(&ratio), "{estimate:?} MiB instead of {actual}");
+    #[test]
+    fn redis_6_data_arrives_and_returns() {
+        let Some(redis) = program("redis6", "redis-server") else { return };
+        there_and_back(&redis, Release::Redis6, "redis-server", &[]);
+    }
+
+    #[test]
+    fn valkey_9_data_arrives_and_returns() {
+        let Some(valkey) = program("valkey", "valkey-server") else { return };
+        there_and_back(&valkey, Release::FieldTtls, &valkey, &[]);
+        there_and_back(&valkey, Release::FieldTtls, &valkey, &["--redis-version", "valkey-9"]);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn redis_7_data_arrives_and_returns() {
+        there_and_back("redis-server", Release::Redis7, "redis-server", &[]);
+    }
+
+    #[test]
+    fn redis_8_data_arrives_and_returns() {
+        let Some(redis) = program("redis8", "redis-server") else { return };
+        there_and_back(&redis, Release::FieldTtls, &redis, &["--redis-version", "7.4"]);
+    }
+
+    #[test]
+    fn data_that_does_not_fit_is_refused_beforehand() {
+        let source = Source::start("redis-server", &[]);
+        fill(&mut source.client(), Release::Redis7);
+        let script = "for i = 1, 5000 do redis.call('SET', 's' .. i, 'value' .. i, 'EX', 9999) \
+                      redis.call('HSET', 'h' .. i, 'name', 'Ada', 'number', i) end";
+        redis::cmd("EVAL").arg(script).arg(0).exec(&mut source.client()).unwrap();
+        let file = source.save();
+        let small = Server::start(&["--memory-max", "2MiB"]);
+        let refused = import(&small, &[], &file);
+        refused.fails(&["the keys need about", "of --memory-max 2.0 MiB", "nothing was imported"]);
+        assert_eq!(small.status_number("keys"), 0);
+        import_pipe(&small, &[], &fs::read(&file).unwrap()).warns("the data may not fit");
+        import(&small, &["--ignore-memory-max"], &file).fails(&["MEMORY_LIMIT"]);
+
+        let roomy = Server::start(&["--memory-max", "8MiB"]);
+        import(&roomy, &[], &file).line();
+        let estimate =
+            refused.stderr.split("about ").nth(1).and_then(|rest| rest.split(' ').next());
+        let actual = roomy.status_number("memory_bytes") as f64 / f64::from(1 << 20);
+        let ratio = estimate.unwrap().parse::<f64>().unwrap() / actual;
+        assert!((0.9..1.1).contains(&ratio), "{estimate:?} MiB instead of {actual}");
+    }
 }

@@ -22,33 +22,6 @@ fn leave_free(source: &Source, bytes: u64) {
 }
 
 #[test]
-fn a_scan_does_not_make_the_source_evict() {
-    for options in ["", "--rename-command MEMORY HIDDEN"] {
-        let (server, source) = (Server::start(&[]), nearly_full(options));
-        source.run("ACL SETUSER mover on >p ~* +@read +select +info +function|list");
-        let import = format!("import --scan --from redis://mover:p@{}", source.address);
-        cli(server.address(), &import).expect(0, "imported 80 keys");
-
-        source.run("SETRANGE huge 2500000 x");
-        cli(server.address(), &import).expect(1, "key \"huge\" takes").expect(1, "maxmemory");
-        cli(server.address(), &format!("{import} --skip-unsupported")).expect(0, "imported 80");
-        assert_eq!(source.run("DBSIZE"), ":81");
-    }
-}
-
-#[test]
-fn evictions_in_the_source_fail_the_copy() {
-    let server = Server::start(&[]);
-    let source = Source::start("--rdbcompression no --rename-command MEMORY HIDDEN");
-    // Without `MEMORY USAGE`, the size of this list is unknown. It exceeds the socket's buffers.
-    let element = "x".repeat(1 << 20);
-    (0..24).for_each(|_| _ = source.run(&format!("RPUSH list {element}")));
-    leave_free(&source, 1_000_000);
-    let import = format!("import --scan --from {}", source.url);
-    cli(server.address(), &import).expect(1, "the source evicted 1 keys");
-}
-
-#[test]
 fn refusals_name_the_flag_or_the_permission() {
     let (server, source) = (Server::start(&[]), Source::start("--databases 20"));
     let target = server.address();
@@ -70,38 +43,71 @@ fn refusals_name_the_flag_or_the_permission() {
     }
 }
 
-#[test]
-fn existing_keys_are_kept_on_request() {
-    let (server, source) = (Server::start(&[]), Source::start("--rdbcompression no"));
-    let (target, directory) = (server.address(), tempfile::tempdir().unwrap());
-    let element = "x".repeat(200_000);
-    for name in ["kept", "lost"] {
-        source.run(&format!(
-            "SET {name}:string old EX 9999; HSET {name}:hash a b; XADD {name}:stream 1 a b; \
-             RPUSH {name}:list {element} {element} {element}; EXPIRE {name}:list 9999"
-        ));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_scan_does_not_make_the_source_evict() {
+        for options in ["", "--rename-command MEMORY HIDDEN"] {
+            let (server, source) = (Server::start(&[]), nearly_full(options));
+            source.run("ACL SETUSER mover on >p ~* +@read +select +info +function|list");
+            let import = format!("import --scan --from redis://mover:p@{}", source.address);
+            cli(server.address(), &import).expect(0, "imported 80 keys");
+
+            source.run("SETRANGE huge 2500000 x");
+            cli(server.address(), &import).expect(1, "key \"huge\" takes").expect(1, "maxmemory");
+            cli(server.address(), &format!("{import} --skip-unsupported")).expect(0, "imported 80");
+            assert_eq!(source.run("DBSIZE"), ":81");
+        }
     }
-    load_library(&source.address, "library");
-    let from = format!("--from {}", source.url);
-    cli(target, &format!("import {from}")).expect(0, "imported 8 keys\n");
-    cli(target, &format!("import {from} --dry-run")).expect(0, "--follow needs an empty cluster");
-    let [json, rdb, aof] =
-        ["json", "rdb", "aof"].map(|name| directory.path().join(name).display().to_string());
-    cli(target, &format!("export {json}")).expect(0, "");
-    cli(target, &format!("export --format rdb {rdb}")).expect(0, "");
-    let newer = "MSET kept:string new kept:hash new kept:stream new kept:list new";
-    source.run(newer);
-    run(target, newer);
-    for input in [&json, &rdb, &from, &format!("{from} --scan")] {
-        run(target, "DEL lost:string lost:hash lost:stream lost:list");
-        let ran = cli(target, &format!("import --keep-existing {input}"));
-        ran.expect(0, "imported 4 ").expect(0, "; kept 4 existing keys");
-        assert_equal(target, &source);
+
+    #[test]
+    fn evictions_in_the_source_fail_the_copy() {
+        let server = Server::start(&[]);
+        let source = Source::start("--rdbcompression no --rename-command MEMORY HIDDEN");
+        // Without `MEMORY USAGE`, the size of this list is unknown. It exceeds the socket's
+        // buffers.
+        let element = "x".repeat(1 << 20);
+        (0..24).for_each(|_| _ = source.run(&format!("RPUSH list {element}")));
+        leave_free(&source, 1_000_000);
+        let import = format!("import --scan --from {}", source.url);
+        cli(server.address(), &import).expect(1, "the source evicted 1 keys");
     }
-    std::fs::write(&aof, "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n").unwrap();
-    cli(target, &format!("import --keep-existing {aof}")).expect(1, "does not apply to an AOF");
-    let etcd = format!("--from etcd://{target}");
-    for flags in [format!("{from} --follow"), format!("{from} --replace"), etcd] {
-        cli(target, &format!("import --keep-existing {flags}")).expect(2, "--keep-existing");
+
+    #[test]
+    fn existing_keys_are_kept_on_request() {
+        let (server, source) = (Server::start(&[]), Source::start("--rdbcompression no"));
+        let (target, directory) = (server.address(), tempfile::tempdir().unwrap());
+        let element = "x".repeat(200_000);
+        for name in ["kept", "lost"] {
+            source.run(&format!(
+                "SET {name}:string old EX 9999; HSET {name}:hash a b; XADD {name}:stream 1 a b; \
+                 RPUSH {name}:list {element} {element} {element}; EXPIRE {name}:list 9999"
+            ));
+        }
+        load_library(&source.address, "library");
+        let from = format!("--from {}", source.url);
+        cli(target, &format!("import {from}")).expect(0, "imported 8 keys\n");
+        cli(target, &format!("import {from} --dry-run"))
+            .expect(0, "--follow needs an empty cluster");
+        let [json, rdb, aof] =
+            ["json", "rdb", "aof"].map(|name| directory.path().join(name).display().to_string());
+        cli(target, &format!("export {json}")).expect(0, "");
+        cli(target, &format!("export --format rdb {rdb}")).expect(0, "");
+        let newer = "MSET kept:string new kept:hash new kept:stream new kept:list new";
+        source.run(newer);
+        run(target, newer);
+        for input in [&json, &rdb, &from, &format!("{from} --scan")] {
+            run(target, "DEL lost:string lost:hash lost:stream lost:list");
+            let ran = cli(target, &format!("import --keep-existing {input}"));
+            ran.expect(0, "imported 4 ").expect(0, "; kept 4 existing keys");
+            assert_equal(target, &source);
+        }
+        std::fs::write(&aof, "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n").unwrap();
+        cli(target, &format!("import --keep-existing {aof}")).expect(1, "does not apply to an AOF");
+        let etcd = format!("--from etcd://{target}");
+        for flags in [format!("{from} --follow"), format!("{from} --replace"), etcd] {
+            cli(target, &format!("import --keep-existing {flags}")).expect(2, "--keep-existing");
+        }
     }
 }

@@ -113,14 +113,22 @@ fn follows_every_write(program: &str, skipped: &str) {
     assert_equal(server.address(), &source);
 }
 
-#[test]
-fn every_write_of_redis_8_is_followed() {
-    let Some(program) = program("redis8", "redis-server") else { return };
-    follows_every_write(&program, "V: ");
+mod programs {
+    use super::*;
+
+    #[test]
+    fn every_write_of_valkey_9_is_followed() {
+        let Some(program) = program("valkey", "valkey-server") else { return };
+        follows_every_write(&program, "R: ");
+    }
 }
 
-#[test]
-fn every_write_of_valkey_9_is_followed() {
-    let Some(program) = program("valkey", "valkey-server") else { return };
-    follows_every_write(&program, "R: ");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_write_of_redis_8_is_followed() {
+        let Some(program) = program("redis8", "redis-server") else { return };
+        follows_every_write(&program, "V: ");
+    }
 }

@@ -7,21 +7,6 @@ use crate::support::resp::Resp;
 use crate::support::server::Server;
 
 #[test]
-fn all_types_arrive_in_redis_8_and_valkey_9() {
-    let server = Server::start(&[]);
-    Workload::new(server.address()).write(30);
-    load_library(server.address(), "library");
-    run(server.address(), "HSETEX fields EX 900 FIELDS 1 a 1");
-    for (prefix, name) in [("redis8", "redis-server"), ("valkey", "valkey-server")] {
-        let Some(program) = program(prefix, name) else { continue };
-        let destination = Source::start_program(&program, "");
-        let exported = cli(server.address(), &format!("export --to {}", destination.url));
-        assert_eq!(exported.expect(0, "exported").stderr.matches("kvorum:").count(), 0);
-        assert_equal(server.address(), &destination);
-    }
-}
-
-#[test]
 fn a_destination_with_data_needs_overwrite_and_losses_are_named() {
     let (server, destination) = (Server::start(&[]), Source::start(""));
     let export = format!("export --to {}", destination.url);
@@ -53,51 +38,6 @@ fn write_large_keys(address: &str) {
     assert_eq!(connection.next().trim_end(), "$-1");
     run(address, "SELECT 1; SETRANGE string 600000 x; SETRANGE string 1048575 x");
     run(address, "SELECT 1; XDEL stream 5 29999; EXPIRE sorted 900; HEXPIRE hash 900 FIELDS 1 7");
-}
-
-#[test]
-fn large_keys_arrive_in_parts_below_the_bulk_limit() {
-    let server = Server::start(&[]);
-    write_large_keys(server.address());
-    let newer = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
-    for program in newer.into_iter().flatten() {
-        let destination = Source::start_program(&program, "--proto-max-bulk-len 1mb");
-        destination.run("SELECT 1; SET hash old EX 100; SET stream old");
-        let export = format!("export --overwrite --to {}", destination.url);
-        let exported = cli(server.address(), &export);
-        assert_eq!(exported.expect(0, "exported 6 keys").stderr.matches("kvorum:").count(), 0);
-        assert_equal(server.address(), &destination);
-    }
-    let old = Source::start("--proto-max-bulk-len 1mb");
-    let export = format!("export --overwrite --to {}", old.url);
-    cli(server.address(), &export).expect(0, "key \"hash\": hash fields lose their TTLs");
-    run(server.address(), "SELECT 1; HPERSIST hash FIELDS 1 7");
-    assert_equal(server.address(), &old);
-
-    // Neither an element nor a string in Redis can exceed the limit.
-    let server = Server::start(&["--value-bytes-max", "2097152"]);
-    let long = "x".repeat(1_100_000);
-    for write in [format!("SET long {long}"), format!("RPUSH long first {long}")] {
-        run(server.address(), &format!("DEL long; {write}"));
-        cli(server.address(), &export).expect(1, "key \"long\"").expect(1, "proto-max-bulk-len");
-        assert_eq!(old.run("DBSIZE"), ":0");
-    }
-}
-
-#[test]
-fn a_large_key_needs_only_restore_and_an_error_names_the_bulk_limit() {
-    let (server, destination) = (Server::start(&[]), Source::start("--proto-max-bulk-len 1mb"));
-    let element = "x".repeat(400_000);
-    run(server.address(), &format!("RPUSH list {element} {element} {element}"));
-    let export = format!("export --overwrite --to redis://mover:secret@{}", destination.address);
-    destination.run("ACL SETUSER mover on >secret ~* +restore +select +info +dbsize +function");
-    cli(server.address(), &export).expect(1, "key \"list\"").expect(1, "proto-max-bulk-len");
-    destination.run("CONFIG SET proto-max-bulk-len 2mb");
-    for permissions in ["+dbsize", "+rpush", "+multi +pexpire", "+exec"] {
-        destination.run(&format!("FLUSHALL; ACL SETUSER mover {permissions}"));
-        cli(server.address(), &export).expect(0, "exported 1 key");
-        assert_equal(server.address(), &destination);
-    }
 }
 
 #[test]
@@ -149,4 +89,75 @@ fn the_destination_evicts_no_key_unless_a_flag_allows_it() {
     cli(server.address(), &export).expect(1, "would evict keys");
     assert!(destination.run("INFO stats").contains("evicted_keys:0"));
     cli(server.address(), &format!("{export} --ignore-memory-max")).expect(0, "evicted");
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn all_types_arrive_in_redis_8_and_valkey_9() {
+        let server = Server::start(&[]);
+        Workload::new(server.address()).write(30);
+        load_library(server.address(), "library");
+        run(server.address(), "HSETEX fields EX 900 FIELDS 1 a 1");
+        for (prefix, name) in [("redis8", "redis-server"), ("valkey", "valkey-server")] {
+            let Some(program) = program(prefix, name) else { continue };
+            let destination = Source::start_program(&program, "");
+            let exported = cli(server.address(), &format!("export --to {}", destination.url));
+            assert_eq!(exported.expect(0, "exported").stderr.matches("kvorum:").count(), 0);
+            assert_equal(server.address(), &destination);
+        }
+    }
+
+    #[test]
+    fn large_keys_arrive_in_parts_below_the_bulk_limit() {
+        let server = Server::start(&[]);
+        write_large_keys(server.address());
+        let newer = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
+        for program in newer.into_iter().flatten() {
+            let destination = Source::start_program(&program, "--proto-max-bulk-len 1mb");
+            destination.run("SELECT 1; SET hash old EX 100; SET stream old");
+            let export = format!("export --overwrite --to {}", destination.url);
+            let exported = cli(server.address(), &export);
+            assert_eq!(exported.expect(0, "exported 6 keys").stderr.matches("kvorum:").count(), 0);
+            assert_equal(server.address(), &destination);
+        }
+        let old = Source::start("--proto-max-bulk-len 1mb");
+        let export = format!("export --overwrite --to {}", old.url);
+        cli(server.address(), &export).expect(0, "key \"hash\": hash fields lose their TTLs");
+        run(server.address(), "SELECT 1; HPERSIST hash FIELDS 1 7");
+        assert_equal(server.address(), &old);
+
+        // Neither an element nor a string in Redis can exceed the limit.
+        let server = Server::start(&["--value-bytes-max", "2097152"]);
+        let long = "x".repeat(1_100_000);
+        for write in [format!("SET long {long}"), format!("RPUSH long first {long}")] {
+            run(server.address(), &format!("DEL long; {write}"));
+            cli(server.address(), &export)
+                .expect(1, "key \"long\"")
+                .expect(1, "proto-max-bulk-len");
+            assert_eq!(old.run("DBSIZE"), ":0");
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_large_key_needs_only_restore_and_an_error_names_the_bulk_limit() {
+        let (server, destination) = (Server::start(&[]), Source::start("--proto-max-bulk-len 1mb"));
+        let element = "x".repeat(400_000);
+        run(server.address(), &format!("RPUSH list {element} {element} {element}"));
+        let export =
+            format!("export --overwrite --to redis://mover:secret@{}", destination.address);
+        destination.run("ACL SETUSER mover on >secret ~* +restore +select +info +dbsize +function");
+        cli(server.address(), &export).expect(1, "key \"list\"").expect(1, "proto-max-bulk-len");
+        destination.run("CONFIG SET proto-max-bulk-len 2mb");
+        for permissions in ["+dbsize", "+rpush", "+multi +pexpire", "+exec"] {
+            destination.run(&format!("FLUSHALL; ACL SETUSER mover {permissions}"));
+            cli(server.address(), &export).expect(0, "exported 1 key");
+            assert_equal(server.address(), &destination);
+        }
+    }
 }

@@ -51,23 +51,6 @@ fn survives_interruptions(program: &str, options: &str) {
 }
 
 #[test]
-fn redis_7_is_followed_through_interruptions() {
-    survives_interruptions("redis-server", "--repl-diskless-sync no");
-}
-
-#[test]
-fn redis_8_is_followed_through_interruptions() {
-    let Some(program) = program("redis8", "redis-server") else { return };
-    survives_interruptions(&program, "");
-}
-
-#[test]
-fn valkey_9_is_followed_through_interruptions() {
-    let Some(program) = program("valkey", "valkey-server") else { return };
-    survives_interruptions(&program, "");
-}
-
-#[test]
 fn a_ttl_that_is_extended_while_the_import_lags_keeps_its_key() {
     let Some(program) = program("redis8", "redis-server") else { return };
     let (server, source) = (Server::start(&[]), Source::start_program(&program, ""));
@@ -235,5 +218,30 @@ fn a_copy_without_follow_merges_unless_it_replaces() {
     for import in [import.clone(), import + " --scan"] {
         cli(target, &import).expect(1, "database 20");
         cli(target, &format!("{import} --skip-unsupported")).expect(0, "skipped");
+    }
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn valkey_9_is_followed_through_interruptions() {
+        let Some(program) = program("valkey", "valkey-server") else { return };
+        survives_interruptions(&program, "");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn redis_7_is_followed_through_interruptions() {
+        survives_interruptions("redis-server", "--repl-diskless-sync no");
+    }
+
+    #[test]
+    fn redis_8_is_followed_through_interruptions() {
+        let Some(program) = program("redis8", "redis-server") else { return };
+        survives_interruptions(&program, "");
     }
 }

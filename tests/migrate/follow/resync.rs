@@ -37,31 +37,6 @@ fn a_replica_is_current_only_once_it_receives_something() {
 }
 
 #[test]
-fn hashes_whose_fields_expire_stay_during_a_new_copy_and_are_pruned_after_it() {
-    let Some(program) = program("redis8", "redis-server") else { return };
-    let (server, source) =
-        (Server::start(&[]), Source::start_program(&program, "--rdbcompression no"));
-    let target = server.address();
-    source.run("DEBUG POPULATE 500 key 20000");
-    let mut importer = Importer::start(target, &source.url);
-    importer.wait_for("in sync");
-    let hash = |name| format!("HSET {name} lasting 1; HSETEX {name} PX 1500 FIELDS 1 brief 1");
-    source.run(&format!("{}; {}; SELECT 1; {}", hash("kept"), hash("gone"), hash("kept")));
-    source.wait_for_replica();
-
-    drop(importer);
-    source.run("DEL gone; SELECT 1; DEL kept; DEBUG CHANGE-REPL-ID");
-    source.run("CONFIG SET rdb-key-save-delay 8000");
-    let mut importer = Importer::start(target, &source.url);
-    let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
-    until("the copy has begun", || is_incomplete().then_some(()));
-    let length = run(target, "HLEN gone");
-    assert!(length != ":0" || !is_incomplete());
-    importer.wait_for("in sync");
-    assert_equal(target, &source);
-}
-
-#[test]
 fn a_source_that_returns_without_its_data_does_not_empty_the_target() {
     let (server, mut source) = (Server::start(&[]), Source::start(""));
     let (target, follow) = (server.address(), format!("import --follow --from {}", source.url));
@@ -79,31 +54,6 @@ fn a_source_that_returns_without_its_data_does_not_empty_the_target() {
 }
 
 #[test]
-fn the_earlier_copy_stays_readable_during_a_new_one() {
-    let (server, source) = (Server::start(&[]), Source::start("--rdbcompression no"));
-    let target = server.address();
-    source.run("DEBUG POPULATE 500 key 20000; SET deleted 1; RPUSH list a b; SELECT 2; SET gone 1");
-    load_library(&source.address, "gone");
-    let mut importer = Importer::start(target, &source.url);
-    importer.wait_for("in sync");
-
-    // The snapshot trickles in until its delay is removed.
-    drop(importer);
-    source.run("DEL deleted; LPOP list; FUNCTION FLUSH; SELECT 2; FLUSHDB; DEBUG CHANGE-REPL-ID");
-    source.run("CONFIG SET rdb-key-save-delay 50000");
-    load_library(&source.address, "new");
-    let importer = Importer::start(target, &source.url);
-    let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
-    until("the copy has begun", || is_incomplete().then_some(()));
-    drop(importer);
-    assert_eq!(run(target, "DBSIZE"), ":502");
-
-    source.run("CONFIG SET rdb-key-save-delay 0");
-    Importer::start(target, &source.url).wait_for("in sync");
-    assert_equal(target, &source);
-}
-
-#[test]
 fn a_failover_of_the_source_does_not_choose_the_import() {
     let (server, primary) = (Server::start(&[]), Source::start(""));
     let mut importer = Importer::start(server.address(), &primary.url);
@@ -116,4 +66,61 @@ fn a_failover_of_the_source_does_not_choose_the_import() {
     importer.wait_for("safe to switch");
     assert!(primary.run("INFO replication").contains("master_failover_state:waiting-for-sync"));
     primary.run("FAILOVER ABORT; SET key 2");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn hashes_whose_fields_expire_stay_during_a_new_copy_and_are_pruned_after_it() {
+        let Some(program) = program("redis8", "redis-server") else { return };
+        let (server, source) =
+            (Server::start(&[]), Source::start_program(&program, "--rdbcompression no"));
+        let target = server.address();
+        source.run("DEBUG POPULATE 500 key 20000");
+        let mut importer = Importer::start(target, &source.url);
+        importer.wait_for("in sync");
+        let hash = |name| format!("HSET {name} lasting 1; HSETEX {name} PX 1500 FIELDS 1 brief 1");
+        source.run(&format!("{}; {}; SELECT 1; {}", hash("kept"), hash("gone"), hash("kept")));
+        source.wait_for_replica();
+
+        drop(importer);
+        source.run("DEL gone; SELECT 1; DEL kept; DEBUG CHANGE-REPL-ID");
+        source.run("CONFIG SET rdb-key-save-delay 8000");
+        let mut importer = Importer::start(target, &source.url);
+        let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
+        until("the copy has begun", || is_incomplete().then_some(()));
+        let length = run(target, "HLEN gone");
+        assert!(length != ":0" || !is_incomplete());
+        importer.wait_for("in sync");
+        assert_equal(target, &source);
+    }
+
+    #[test]
+    fn the_earlier_copy_stays_readable_during_a_new_one() {
+        let (server, source) = (Server::start(&[]), Source::start("--rdbcompression no"));
+        let target = server.address();
+        source.run(
+            "DEBUG POPULATE 500 key 20000; SET deleted 1; RPUSH list a b; SELECT 2; SET gone 1",
+        );
+        load_library(&source.address, "gone");
+        let mut importer = Importer::start(target, &source.url);
+        importer.wait_for("in sync");
+
+        // The snapshot trickles in until its delay is removed.
+        drop(importer);
+        source
+            .run("DEL deleted; LPOP list; FUNCTION FLUSH; SELECT 2; FLUSHDB; DEBUG CHANGE-REPL-ID");
+        source.run("CONFIG SET rdb-key-save-delay 50000");
+        load_library(&source.address, "new");
+        let importer = Importer::start(target, &source.url);
+        let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
+        until("the copy has begun", || is_incomplete().then_some(()));
+        drop(importer);
+        assert_eq!(run(target, "DBSIZE"), ":502");
+
+        source.run("CONFIG SET rdb-key-save-delay 0");
+        Importer::start(target, &source.url).wait_for("in sync");
+        assert_equal(target, &source);
+    }
 }

@@ -89,50 +89,55 @@ fn kill_each(
     mover
 }
 
-#[test]
-fn nothing_is_lost_or_doubled_on_the_way_to_kvorum_and_back() {
-    let mut redis = Source::start("--appendonly yes --appendfsync always --repl-backlog-size 64mb");
-    let (mut cluster, application) = (Cluster::start(3), Application::default());
-    let servers = cluster.servers();
-    application.address.lock().unwrap().clone_from(&redis.address);
-    thread::scope(|scope| {
-        let _stop = SetOnDrop(&application.is_done);
-        scope.spawn(|| application.run());
-        application.wait_for_orders();
+mod slow {
+    use super::*;
 
-        let importer = Importer::start(&servers, &redis.url);
-        let mut importer =
-            kill_each(&application, (&mut redis, &mut cluster), importer, Importer::start);
-        cli(&servers, &format!("import --switch --from {}", redis.url)).expect(0, "switched");
-        importer.end().expect(0, "the switch is done");
-        *application.address.lock().unwrap() = cluster.address(cluster.leader()).into();
-        application.wait_for_orders();
+    #[test]
+    fn nothing_is_lost_or_doubled_on_the_way_to_kvorum_and_back() {
+        let mut redis =
+            Source::start("--appendonly yes --appendfsync always --repl-backlog-size 64mb");
+        let (mut cluster, application) = (Cluster::start(3), Application::default());
+        let servers = cluster.servers();
+        application.address.lock().unwrap().clone_from(&redis.address);
+        thread::scope(|scope| {
+            let _stop = SetOnDrop(&application.is_done);
+            scope.spawn(|| application.run());
+            application.wait_for_orders();
 
-        redis.run("CONFIG SET min-replicas-to-write 0");
-        *application.address.lock().unwrap() = cluster.address(cluster.followers()[0]).into();
-        let exporter = Importer::export(&servers, &format!("{} --replace", redis.url));
-        let mut exporter =
-            kill_each(&application, (&mut redis, &mut cluster), exporter, Importer::export);
-        let mut address = application.address.lock().unwrap();
-        exporter.signal(Signal::TERM);
-        exporter.end().expect(0, "--finish");
-        assert_equal(&servers, &redis);
-        address.clone_from(&redis.address);
-        drop(address);
-        application.wait_for_orders();
-    });
+            let importer = Importer::start(&servers, &redis.url);
+            let mut importer =
+                kill_each(&application, (&mut redis, &mut cluster), importer, Importer::start);
+            cli(&servers, &format!("import --switch --from {}", redis.url)).expect(0, "switched");
+            importer.end().expect(0, "the switch is done");
+            *application.address.lock().unwrap() = cluster.address(cluster.leader()).into();
+            application.wait_for_orders();
 
-    let (orders, redis) =
-        (application.acknowledged.into_inner(), &mut connect(&redis.address).unwrap());
-    let mut numbers = |command: &str| -> Vec<u64> {
-        let (name, arguments) = command.split_once(' ').unwrap();
-        redis::cmd(name).arg(arguments.split(' ').collect::<Vec<_>>()).query(redis).unwrap()
-    };
-    assert_eq!(numbers("MGET last total"), [orders, orders * (orders + 1) / 2]);
-    assert_eq!(numbers("HVALS customers").iter().sum::<u64>(), orders);
-    assert!(numbers("LRANGE done 0 -1").into_iter().eq(1..=orders / 3));
-    assert!(numbers("LRANGE queue 0 -1").into_iter().eq(orders / 3 + 1..=orders));
-    let mut ttls = redis::pipe();
-    (1..=orders).for_each(|number| _ = ttls.ttl(format!("session:{number}")));
-    assert!(ttls.query::<Vec<i64>>(redis).unwrap().iter().all(|ttl| (1..=900).contains(ttl)));
+            redis.run("CONFIG SET min-replicas-to-write 0");
+            *application.address.lock().unwrap() = cluster.address(cluster.followers()[0]).into();
+            let exporter = Importer::export(&servers, &format!("{} --replace", redis.url));
+            let mut exporter =
+                kill_each(&application, (&mut redis, &mut cluster), exporter, Importer::export);
+            let mut address = application.address.lock().unwrap();
+            exporter.signal(Signal::TERM);
+            exporter.end().expect(0, "--finish");
+            assert_equal(&servers, &redis);
+            address.clone_from(&redis.address);
+            drop(address);
+            application.wait_for_orders();
+        });
+
+        let (orders, redis) =
+            (application.acknowledged.into_inner(), &mut connect(&redis.address).unwrap());
+        let mut numbers = |command: &str| -> Vec<u64> {
+            let (name, arguments) = command.split_once(' ').unwrap();
+            redis::cmd(name).arg(arguments.split(' ').collect::<Vec<_>>()).query(redis).unwrap()
+        };
+        assert_eq!(numbers("MGET last total"), [orders, orders * (orders + 1) / 2]);
+        assert_eq!(numbers("HVALS customers").iter().sum::<u64>(), orders);
+        assert!(numbers("LRANGE done 0 -1").into_iter().eq(1..=orders / 3));
+        assert!(numbers("LRANGE queue 0 -1").into_iter().eq(orders / 3 + 1..=orders));
+        let mut ttls = redis::pipe();
+        (1..=orders).for_each(|number| _ = ttls.ttl(format!("session:{number}")));
+        assert!(ttls.query::<Vec<i64>>(redis).unwrap().iter().all(|ttl| (1..=900).contains(ttl)));
+    }
 }

@@ -16,59 +16,6 @@ fn assert_refuses_writes(address: &str, code: &str) {
 }
 
 #[test]
-fn a_switch_ends_the_running_import_and_only_kvorum_accepts_writes() {
-    let newer = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
-    for program in newer.into_iter().flatten().chain(["redis-server".into()]) {
-        let (server, source) = (Server::start(&[]), Source::start_program(&program, ""));
-        let (target, switch) = (server.address(), format!("import --switch --from {}", source.url));
-        source.run("SET key 1");
-        cli(target, &switch).expect(1, "add --follow");
-        let mut importer = Importer::start(target, &source.url);
-        importer.wait_for("in sync");
-        source.run("INCR key");
-
-        cli(target, &switch).expect(0, "no differences").expect(0, "switched after a pause");
-        assert_refuses_writes(&source.address, "-NOREPLICAS");
-        assert_eq!(run(target, "INCR key"), ":3");
-        importer.end().expect(0, "the switch is done");
-        cli(target, &switch).expect(1, "CONFIG SET min-replicas-to-write 0");
-        let again = format!("import --follow --switch --replace --from {}", source.url);
-        cli(target, &again).expect(1, "kvorum may have newer data");
-        cli(target, &format!("import --from {}", source.url)).expect(1, "may have newer data");
-        assert_eq!(run(target, "GET key"), "$1 3");
-        assert_refuses_writes(&source.address, "-NOREPLICAS");
-    }
-}
-
-#[test]
-fn after_a_switch_that_fails_the_source_continues() {
-    let (server, source, other) = (Server::start(&[]), Source::start(""), Source::start(""));
-    let target = server.address();
-    let mut importer = Importer::start(target, &source.url);
-    importer.wait_for("in sync");
-    let fails = |source: &Source, cause: &str| {
-        let ran = cli(target, &format!("import --switch --from {}", source.url));
-        ran.expect(1, cause).expect(1, "stay on Redis: it is unchanged");
-        source.run("INCR counter");
-        assert_refuses_writes(target, "-READONLY");
-    };
-    fails(&other, "check --from");
-    other.run("CONFIG SET min-replicas-to-write 1000000");
-    cli(target, &format!("import --switch --from {}", other.url)).expect(1, "an earlier switch");
-    assert_refuses_writes(&other.address, "-NOREPLICAS");
-    write_as_import(target, "SET foreign 1");
-    fails(&source, "the data differs");
-    write_as_import(target, "DEL foreign");
-    source.wait_for_replica();
-    assert_equal(target, &source);
-
-    // An earlier switch was killed after its fence, and the import makes no progress.
-    importer.pause();
-    source.run("INCR counter; CONFIG SET min-replicas-to-write 1000000");
-    fails(&source, "does not catch up");
-}
-
-#[test]
 fn a_source_that_cannot_be_paused_is_switched_once_it_is_quiet() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     source.run("SET key 1; ACL SETUSER default -client -config");
@@ -114,36 +61,6 @@ fn wait_until_closed(mut client: TcpStream) {
 }
 
 #[test]
-fn replicas_are_fenced_and_no_client_stays() {
-    let (server, source) = (Server::start(&[]), Source::start(""));
-    let (target, replica) = (server.address(), source.start_replica());
-    let chained = replica.start_replica();
-    source.run("SET key 1; SCRIPT LOAD return; CONFIG SET min-replicas-to-write 1");
-    replica.run("CONFIG SET min-replicas-to-write 2");
-    let mut importer = Importer::start(target, &source.url);
-    importer.wait_for("in sync");
-    let commands =
-        ["SUBSCRIBE c", "XREAD BLOCK 0 STREAMS s $", "MULTI", "MONITOR", "CLIENT TRACKING on", ""];
-    let clients = [&source, &replica, &chained].map(|at| commands.map(|it| client(at, it)));
-    let switch = format!("import --switch --from {}", source.url);
-    cli(target, &switch).expect(0, "loaded scripts (1)").expect(0, "min-replicas-to-write 2");
-    let returned = client(&replica, "SUBSCRIBE c");
-    clients.into_iter().flatten().chain([returned]).for_each(wait_until_closed);
-    importer.end().expect(0, "has reconnected");
-
-    let late = client(&replica, "");
-    for command in ["import --switch --from", "import --from", "export --to"] {
-        cli(target, &format!("{command} {}", source.url)).expect(1, "min-replicas-to-write 1");
-    }
-    wait_until_closed(late);
-    chained.run("REPLICAOF NO ONE");
-    assert_refuses_writes(&chained.address, "-NOREPLICAS");
-    source.run("CONFIG SET min-replicas-to-write 1");
-    cli(target, &format!("export --overwrite --to {}", source.url)).expect(0, "exported");
-    assert!(replica.run("CONFIG GET min-replicas-to-write").ends_with(" 2"));
-}
-
-#[test]
 fn a_switch_is_refused_if_a_failover_would_undo_it() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     let replica = source.start_replica();
@@ -156,18 +73,117 @@ fn a_switch_is_refused_if_a_failover_would_undo_it() {
     assert_eq!(source.run("INCR key"), ":2");
 }
 
-#[test]
-fn a_pause_covers_the_replicas_and_no_client_stays() {
-    let (server, source) = (Server::start(&[]), Source::start(""));
-    let replica = source.start_replica();
-    source.run("ACL SETUSER default -config");
-    replica.run("ACL SETUSER default -config");
-    let switch = format!("import --switch --from {}", source.url);
-    cli(server.address(), &format!("{switch} --follow")).expect(0, "for 24 hours");
-    let writer = client(&source, "SET key 1");
-    cli(server.address(), &switch).expect(1, "CLIENT UNPAUSE");
-    wait_until_closed(writer);
-    replica.run("REPLICAOF NO ONE");
-    let _writer = client(&replica, "SET key 1");
-    replica.wait_for("INFO clients", "blocked_clients:1");
+mod programs {
+    use super::*;
+
+    #[test]
+    fn a_switch_ends_the_running_import_and_only_kvorum_accepts_writes() {
+        let newer = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
+        for program in newer.into_iter().flatten().chain(["redis-server".into()]) {
+            let (server, source) = (Server::start(&[]), Source::start_program(&program, ""));
+            let (target, switch) =
+                (server.address(), format!("import --switch --from {}", source.url));
+            source.run("SET key 1");
+            cli(target, &switch).expect(1, "add --follow");
+            let mut importer = Importer::start(target, &source.url);
+            importer.wait_for("in sync");
+            source.run("INCR key");
+
+            cli(target, &switch).expect(0, "no differences").expect(0, "switched after a pause");
+            assert_refuses_writes(&source.address, "-NOREPLICAS");
+            assert_eq!(run(target, "INCR key"), ":3");
+            importer.end().expect(0, "the switch is done");
+            cli(target, &switch).expect(1, "CONFIG SET min-replicas-to-write 0");
+            let again = format!("import --follow --switch --replace --from {}", source.url);
+            cli(target, &again).expect(1, "kvorum may have newer data");
+            cli(target, &format!("import --from {}", source.url)).expect(1, "may have newer data");
+            assert_eq!(run(target, "GET key"), "$1 3");
+            assert_refuses_writes(&source.address, "-NOREPLICAS");
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn after_a_switch_that_fails_the_source_continues() {
+        let (server, source, other) = (Server::start(&[]), Source::start(""), Source::start(""));
+        let target = server.address();
+        let mut importer = Importer::start(target, &source.url);
+        importer.wait_for("in sync");
+        let fails = |source: &Source, cause: &str| {
+            let ran = cli(target, &format!("import --switch --from {}", source.url));
+            ran.expect(1, cause).expect(1, "stay on Redis: it is unchanged");
+            source.run("INCR counter");
+            assert_refuses_writes(target, "-READONLY");
+        };
+        fails(&other, "check --from");
+        other.run("CONFIG SET min-replicas-to-write 1000000");
+        cli(target, &format!("import --switch --from {}", other.url))
+            .expect(1, "an earlier switch");
+        assert_refuses_writes(&other.address, "-NOREPLICAS");
+        write_as_import(target, "SET foreign 1");
+        fails(&source, "the data differs");
+        write_as_import(target, "DEL foreign");
+        source.wait_for_replica();
+        assert_equal(target, &source);
+
+        // An earlier switch was killed after its fence, and the import makes no progress.
+        importer.pause();
+        source.run("INCR counter; CONFIG SET min-replicas-to-write 1000000");
+        fails(&source, "does not catch up");
+    }
+
+    #[test]
+    fn replicas_are_fenced_and_no_client_stays() {
+        let (server, source) = (Server::start(&[]), Source::start(""));
+        let (target, replica) = (server.address(), source.start_replica());
+        let chained = replica.start_replica();
+        source.run("SET key 1; SCRIPT LOAD return; CONFIG SET min-replicas-to-write 1");
+        replica.run("CONFIG SET min-replicas-to-write 2");
+        let mut importer = Importer::start(target, &source.url);
+        importer.wait_for("in sync");
+        let commands = [
+            "SUBSCRIBE c",
+            "XREAD BLOCK 0 STREAMS s $",
+            "MULTI",
+            "MONITOR",
+            "CLIENT TRACKING on",
+            "",
+        ];
+        let clients = [&source, &replica, &chained].map(|at| commands.map(|it| client(at, it)));
+        let switch = format!("import --switch --from {}", source.url);
+        cli(target, &switch).expect(0, "loaded scripts (1)").expect(0, "min-replicas-to-write 2");
+        let returned = client(&replica, "SUBSCRIBE c");
+        clients.into_iter().flatten().chain([returned]).for_each(wait_until_closed);
+        importer.end().expect(0, "has reconnected");
+
+        let late = client(&replica, "");
+        for command in ["import --switch --from", "import --from", "export --to"] {
+            cli(target, &format!("{command} {}", source.url)).expect(1, "min-replicas-to-write 1");
+        }
+        wait_until_closed(late);
+        chained.run("REPLICAOF NO ONE");
+        assert_refuses_writes(&chained.address, "-NOREPLICAS");
+        source.run("CONFIG SET min-replicas-to-write 1");
+        cli(target, &format!("export --overwrite --to {}", source.url)).expect(0, "exported");
+        assert!(replica.run("CONFIG GET min-replicas-to-write").ends_with(" 2"));
+    }
+
+    #[test]
+    fn a_pause_covers_the_replicas_and_no_client_stays() {
+        let (server, source) = (Server::start(&[]), Source::start(""));
+        let replica = source.start_replica();
+        source.run("ACL SETUSER default -config");
+        replica.run("ACL SETUSER default -config");
+        let switch = format!("import --switch --from {}", source.url);
+        cli(server.address(), &format!("{switch} --follow")).expect(0, "for 24 hours");
+        let writer = client(&source, "SET key 1");
+        cli(server.address(), &switch).expect(1, "CLIENT UNPAUSE");
+        wait_until_closed(writer);
+        replica.run("REPLICAOF NO ONE");
+        let _writer = client(&replica, "SET key 1");
+        replica.wait_for("INFO clients", "blocked_clients:1");
+    }
 }

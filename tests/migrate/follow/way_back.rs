@@ -27,47 +27,6 @@ fn calls(redis: &Source, command: &str) -> u64 {
     calls.map_or(0, |(_, rest)| rest.split(',').next().unwrap().parse().unwrap())
 }
 
-#[test]
-fn random_writes_arrive_through_interruptions() {
-    for (prefix, name) in [("redis8", "redis-server"), ("valkey", "valkey-server")] {
-        let Some(program) = program(prefix, name) else { continue };
-        let (mut cluster, redis) = (Cluster::start(3), Source::start_program(&program, ""));
-        let (servers, leader, other) =
-            (cluster.servers(), cluster.leader(), cluster.followers()[0]);
-        let address = cluster.address(other).to_owned();
-        let mut workload = Workload::new(&address);
-        load_library(&address, "before");
-        run(&address, "SELECT 9; SET constant 1");
-        workload.write(10);
-        let mut exporter = Importer::export(&servers, &redis.url);
-        workload.write(10);
-        exporter.wait_for("in sync");
-
-        // A new copy would send this key again.
-        until("the copy is old", || {
-            (redis.run("SELECT 9; OBJECT IDLETIME constant") != ":0").then_some(())
-        });
-        load_library(&address, "after");
-        workload.write(10);
-        redis.run("CLIENT KILL TYPE normal");
-        workload.write(10);
-        cluster.kill(leader);
-        workload.write(10);
-        run(&address, "FUNCTION DELETE before; SELECT 1; FLUSHDB");
-        wait_for_redis(&address, &redis);
-        drop(exporter);
-        workload.write(10);
-        let mut exporter = Importer::export(&servers, &redis.url);
-        workload.write(10);
-        exporter.wait_for("in sync");
-        exporter.signal(Signal::TERM);
-        exporter.end().expect(0, "--finish");
-        assert_ne!(redis.run("SELECT 9; OBJECT IDLETIME constant"), ":0");
-        assert_eq!(redis.run("SELECT 3; GET rounds"), "$2 70");
-        assert_equal(&servers, &redis);
-    }
-}
-
 /// `#` stands for a random number below 1000, and `@` for the id of a stream entry.
 const EDITS: &str = "HSET hash f# #; HDEL hash f#; HPEXPIRE hash 9#000 FIELDS 1 f#; \
     HPERSIST hash FIELDS 1 f#; SADD set m#; SREM set m#; SPOP set; ZADD sorted #.5 m#; \
@@ -80,58 +39,6 @@ const EDITS: &str = "HSET hash f# #; HDEL hash f#; HPEXPIRE hash 9#000 FIELDS 1 
     PERSIST list; PEXPIRE set 9#000; ARSET array # #; ARDEL array #; ARINSERT array #; \
     ARSEEK array #; XADD stream IDMP p # FORCE 1-* f #; \
     XREADGROUP GROUP g c# COUNT 2 CLAIM 0 STREAMS stream >";
-
-#[test]
-fn large_collections_are_edited_in_place() {
-    let Some(program) = program("redis8", "redis-server") else { return };
-    let (server, redis) = (Server::start(&[]), Source::start_program(&program, ""));
-    let mut exporter = Importer::export(server.address(), &redis.url);
-    exporter.wait_for("in sync");
-    let mut connection = Resp::connect(server.address());
-    let fill = "for i = 1, 3000 do
-        redis.call('HSET', 'hash', 'f' .. i, i) redis.call('SADD', 'set', 'm' .. i)
-        redis.call('ZADD', 'sorted', i, 'm' .. i) redis.call('RPUSH', 'list', i % 1000)
-        redis.call('ARSET', 'array', i, i)
-    end
-    for i = 1, 1000 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('x', 50)) end
-    redis.call('XGROUP', 'CREATE', 'stream', 'g', 0)";
-    connection.ask(&["EVAL", fill, "0"]);
-    wait_for_redis(server.address(), &redis);
-
-    let seed = std::env::var("KVORUM_FOLLOW_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let (mut random, edits) = (StdRng::seed_from_u64(seed), EDITS.split("; ").collect::<Vec<_>>());
-    let restored = calls(&redis, "restore");
-    for round in 0..40 {
-        for _ in 0..round {
-            let edit =
-                edits[random.random_range(0..edits.len())].chars().map(|symbol| match symbol {
-                    '#' => random.random_range(100..1000).to_string(),
-                    '@' => format!("1-{}", random.random_range(0..200)),
-                    symbol => symbol.into(),
-                });
-            call(&mut connection, &edit.collect::<String>());
-        }
-        wait_for_redis(server.address(), &redis);
-    }
-    wait_for_redis(server.address(), &redis);
-    assert_equal(server.address(), &redis);
-    for command in
-        "hset srem zadd linsert lrem ltrim xadd xclaim xdel xidmprecord armset ardel".split(' ')
-    {
-        assert!(calls(&redis, command) > 0, "{command}");
-    }
-    // The marks account for 41.
-    assert!(calls(&redis, "restore") < restored + 50);
-
-    // Other collections take the names.
-    run(server.address(), "RENAME set hash; COPY list other; LTRIM other 9 -9; RENAME other list");
-    let again = "redis.call('DEL', 'stream')
-        for i = 1, 900 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('y', 50)) end";
-    connection.ask(&["EVAL", again, "0"]);
-    exporter.signal(Signal::TERM);
-    exporter.end().expect(0, "--finish");
-    assert_equal(server.address(), &redis);
-}
 
 #[test]
 fn a_key_that_redis_has_expired_returns_when_kvorum_has_extended_its_ttl() {
@@ -147,51 +54,6 @@ fn a_key_that_redis_has_expired_returns_when_kvorum_has_extended_its_ttl() {
     until("Redis has expired the key", || (redis.run("EXISTS set") == ":0").then_some(()));
     exporter.signal(Signal::CONT);
     until("the set is whole", || (redis.run("SCARD set") == ":3001").then_some(()));
-}
-
-#[test]
-fn a_redis_with_data_needs_replace_and_its_own_writes_end_the_export() {
-    let (server, redis) = (Server::start(&[]), Source::start(""));
-    let follow = format!("export --follow --to {}", redis.url);
-    run(server.address(), "SET shared new");
-    redis.run("MSET shared old own 1; SELECT 5; SET own 1");
-    load_library(&redis.address, "own");
-    cli(server.address(), &follow).expect(1, "--replace");
-    assert_eq!(redis.run("GET shared"), "$3 old");
-
-    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
-    exporter.wait_for("in sync");
-    assert_equal(server.address(), &redis);
-    let other = Source::start("");
-    cli(server.address(), &format!("export --follow --to {}", other.url)).expect(1, "only one");
-
-    // The applications return to Redis, but nobody stops the export.
-    exporter.pause();
-    redis.run("SET shared newest");
-    run(server.address(), "DEL shared");
-    exporter.signal(Signal::CONT);
-    exporter.end().expect(1, "another client has written");
-    cli(server.address(), &follow).expect(1, "--replace");
-    assert_eq!(redis.run("GET shared"), "$6 newest");
-
-    // They return while it is stopped.
-    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
-    exporter.wait_for("in sync");
-    exporter.signal(Signal::TERM);
-    exporter.end().expect(0, "--finish");
-    redis.run("SET later 1");
-    cli(server.address(), &follow).expect(1, "another client has written");
-
-    // They return after it was killed. A `SORT` only reads.
-    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
-    exporter.wait_for("in sync");
-    redis.run("SORT list; CONFIG RESETSTAT");
-    exporter.wait_for("safe to switch");
-    wait_for_redis(server.address(), &redis);
-    drop(exporter);
-    redis.run("SET later 2");
-    cli(server.address(), &follow).expect(1, "another client has written");
-    assert_eq!(redis.run("GET later"), "$1 2");
 }
 
 #[test]
@@ -309,5 +171,155 @@ fn any_other_change_of_redis_ends_the_export() {
         exporter.wait_for("in sync");
         redis.run(change);
         exporter.end().expect(1, "the export has ended");
+    }
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn random_writes_arrive_through_interruptions() {
+        for (prefix, name) in [("redis8", "redis-server"), ("valkey", "valkey-server")] {
+            let Some(program) = program(prefix, name) else { continue };
+            let (mut cluster, redis) = (Cluster::start(3), Source::start_program(&program, ""));
+            let (servers, leader, other) =
+                (cluster.servers(), cluster.leader(), cluster.followers()[0]);
+            let address = cluster.address(other).to_owned();
+            let mut workload = Workload::new(&address);
+            load_library(&address, "before");
+            run(&address, "SELECT 9; SET constant 1");
+            workload.write(10);
+            let mut exporter = Importer::export(&servers, &redis.url);
+            workload.write(10);
+            exporter.wait_for("in sync");
+
+            // A new copy would send this key again.
+            until("the copy is old", || {
+                (redis.run("SELECT 9; OBJECT IDLETIME constant") != ":0").then_some(())
+            });
+            load_library(&address, "after");
+            workload.write(10);
+            redis.run("CLIENT KILL TYPE normal");
+            workload.write(10);
+            cluster.kill(leader);
+            workload.write(10);
+            run(&address, "FUNCTION DELETE before; SELECT 1; FLUSHDB");
+            wait_for_redis(&address, &redis);
+            drop(exporter);
+            workload.write(10);
+            let mut exporter = Importer::export(&servers, &redis.url);
+            workload.write(10);
+            exporter.wait_for("in sync");
+            exporter.signal(Signal::TERM);
+            exporter.end().expect(0, "--finish");
+            assert_ne!(redis.run("SELECT 9; OBJECT IDLETIME constant"), ":0");
+            assert_eq!(redis.run("SELECT 3; GET rounds"), "$2 70");
+            assert_equal(&servers, &redis);
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn large_collections_are_edited_in_place() {
+        let Some(program) = program("redis8", "redis-server") else { return };
+        let (server, redis) = (Server::start(&[]), Source::start_program(&program, ""));
+        let mut exporter = Importer::export(server.address(), &redis.url);
+        exporter.wait_for("in sync");
+        let mut connection = Resp::connect(server.address());
+        let fill = "for i = 1, 3000 do
+        redis.call('HSET', 'hash', 'f' .. i, i) redis.call('SADD', 'set', 'm' .. i)
+        redis.call('ZADD', 'sorted', i, 'm' .. i) redis.call('RPUSH', 'list', i % 1000)
+        redis.call('ARSET', 'array', i, i)
+    end
+    for i = 1, 1000 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('x', 50)) end
+    redis.call('XGROUP', 'CREATE', 'stream', 'g', 0)";
+        connection.ask(&["EVAL", fill, "0"]);
+        wait_for_redis(server.address(), &redis);
+
+        let seed = std::env::var("KVORUM_FOLLOW_SEED").map_or(0, |seed| seed.parse().unwrap());
+        let (mut random, edits) =
+            (StdRng::seed_from_u64(seed), EDITS.split("; ").collect::<Vec<_>>());
+        let restored = calls(&redis, "restore");
+        for round in 0..40 {
+            for _ in 0..round {
+                let edit =
+                    edits[random.random_range(0..edits.len())].chars().map(|symbol| match symbol {
+                        '#' => random.random_range(100..1000).to_string(),
+                        '@' => format!("1-{}", random.random_range(0..200)),
+                        symbol => symbol.into(),
+                    });
+                call(&mut connection, &edit.collect::<String>());
+            }
+            wait_for_redis(server.address(), &redis);
+        }
+        wait_for_redis(server.address(), &redis);
+        assert_equal(server.address(), &redis);
+        for command in
+            "hset srem zadd linsert lrem ltrim xadd xclaim xdel xidmprecord armset ardel".split(' ')
+        {
+            assert!(calls(&redis, command) > 0, "{command}");
+        }
+        // The marks account for 41.
+        assert!(calls(&redis, "restore") < restored + 50);
+
+        // Other collections take the names.
+        run(
+            server.address(),
+            "RENAME set hash; COPY list other; LTRIM other 9 -9; RENAME other list",
+        );
+        let again = "redis.call('DEL', 'stream')
+        for i = 1, 900 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('y', 50)) end";
+        connection.ask(&["EVAL", again, "0"]);
+        exporter.signal(Signal::TERM);
+        exporter.end().expect(0, "--finish");
+        assert_equal(server.address(), &redis);
+    }
+
+    #[test]
+    fn a_redis_with_data_needs_replace_and_its_own_writes_end_the_export() {
+        let (server, redis) = (Server::start(&[]), Source::start(""));
+        let follow = format!("export --follow --to {}", redis.url);
+        run(server.address(), "SET shared new");
+        redis.run("MSET shared old own 1; SELECT 5; SET own 1");
+        load_library(&redis.address, "own");
+        cli(server.address(), &follow).expect(1, "--replace");
+        assert_eq!(redis.run("GET shared"), "$3 old");
+
+        let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+        exporter.wait_for("in sync");
+        assert_equal(server.address(), &redis);
+        let other = Source::start("");
+        cli(server.address(), &format!("export --follow --to {}", other.url)).expect(1, "only one");
+
+        // The applications return to Redis, but nobody stops the export.
+        exporter.pause();
+        redis.run("SET shared newest");
+        run(server.address(), "DEL shared");
+        exporter.signal(Signal::CONT);
+        exporter.end().expect(1, "another client has written");
+        cli(server.address(), &follow).expect(1, "--replace");
+        assert_eq!(redis.run("GET shared"), "$6 newest");
+
+        // They return while it is stopped.
+        let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+        exporter.wait_for("in sync");
+        exporter.signal(Signal::TERM);
+        exporter.end().expect(0, "--finish");
+        redis.run("SET later 1");
+        cli(server.address(), &follow).expect(1, "another client has written");
+
+        // They return after it was killed. A `SORT` only reads.
+        let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+        exporter.wait_for("in sync");
+        redis.run("SORT list; CONFIG RESETSTAT");
+        exporter.wait_for("safe to switch");
+        wait_for_redis(server.address(), &redis);
+        drop(exporter);
+        redis.run("SET later 2");
+        cli(server.address(), &follow).expect(1, "another client has written");
+        assert_eq!(redis.run("GET later"), "$1 2");
     }
 }

@@ -31,16 +31,23 @@ fn only_the_previewed_versions_are_deleted() {
     assert_eq!(session.all_keys(), ["c:changed", "c:lock", "c:new", "c:set", "other"]);
 }
 
-#[test]
-fn a_user_deletes_only_the_keys_that_it_may_write() {
-    let mut fixture = Fixture::start(&[]);
-    fixture.run("MSET app:1 v etc:1 v secret v");
-    let app = fixture.user("app", "~app:* %R~etc:* +@all");
-    let preview = app.call("preview", json!({ "pattern": encode("*") }));
-    assert_eq!(names(&preview["keys"]), ["app:1", "etc:1"]);
-    assert_eq!(fixture.user("reader", "~* +@read").call("delete", preview.clone())["failed"], 2);
-    let outcome = app.call("delete", preview);
-    assert_eq!([&outcome["deleted"], &outcome["failed"]], [1, 1]);
-    assert!(outcome["error"].to_string().contains("NOPERM"), "{outcome}");
-    assert_eq!(app.all_keys(), ["etc:1"]);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_user_deletes_only_the_keys_that_it_may_write() {
+        let mut fixture = Fixture::start(&[]);
+        fixture.run("MSET app:1 v etc:1 v secret v");
+        let app = fixture.user("app", "~app:* %R~etc:* +@all");
+        let preview = app.call("preview", json!({ "pattern": encode("*") }));
+        assert_eq!(names(&preview["keys"]), ["app:1", "etc:1"]);
+        assert_eq!(
+            fixture.user("reader", "~* +@read").call("delete", preview.clone())["failed"],
+            2
+        );
+        let outcome = app.call("delete", preview);
+        assert_eq!([&outcome["deleted"], &outcome["failed"]], [1, 1]);
+        assert!(outcome["error"].to_string().contains("NOPERM"), "{outcome}");
+        assert_eq!(app.all_keys(), ["etc:1"]);
+    }
 }

@@ -95,49 +95,55 @@ fn a_group_that_is_silent_or_down_is_reported() {
     assert!(is_live(&session));
 }
 
-#[test]
-fn a_preview_during_slot_moves_is_complete_or_reports_a_gap() {
-    let (store, session) = launch(&[]);
-    let keys = split(&store, &session);
-    let is_complete = || {
-        let preview = session.call("preview", json!({ "pattern": encode("*") }));
-        assert!(names(&preview["keys"]) == keys || preview["missing"].is_array(), "{preview}");
-        preview["missing"].is_null()
-    };
-    std::thread::scope(|scope| {
-        let moves = scope.spawn(move || {
-            [1, 2, 1, 2, 1, 2].into_iter().for_each(|to| store.move_slots(UPPER, to));
-            store
-        });
-        while !moves.is_finished() {
-            is_complete();
-        }
-        let _store = moves.join().unwrap();
-        until("the preview is complete", || is_complete().then_some(()));
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn another_group_applies_the_permissions_of_the_sessions_user() {
-    let certificates = Certificates::new();
-    let flags = [certificates.flags("node"), vec!["--tls".into(), "optional".into()]].concat();
-    let (store, anonymous) = launch(&Vec::from_iter(flags.iter().map(String::as_str)));
-    let keys = split(&store, &anonymous);
-    let secret = keys_in(UPPER, "secret").next().unwrap();
-    anonymous.reply(&format!("SET {secret} v"));
-    // The nodes' certificate has this name.
-    anonymous.reply("ACL SETUSER localhost on >pw ~* +@all");
-    anonymous.reply("ACL SETUSER app on >pw %R~app:* +@all -@admin");
-    let app = Session::log_in(&anonymous.console, &json!({ "user": "app", "password": "pw" }));
-    until("both groups have the user", || (app.all_keys() == keys).then_some(()));
-    assert_eq!(app.edit(&keys[1], set_string("x")).status, 403);
-    assert_eq!(app.send("key", json!({ "key": encode(secret) })).status, 403);
-    assert_eq!(app.send("clients", json!({ "group": 2 })).status, 403);
-    let whoami = json!({ "words": [encode("ACL"), encode("WHOAMI")], "group": 2 });
-    for (session, user) in [(&app, "app"), (&anonymous, "default")] {
-        let reply = &session.call("command", whoami.clone())["reply"];
-        assert_eq!(decode(&reply["bytes"]), user.as_bytes());
+    #[test]
+    fn a_preview_during_slot_moves_is_complete_or_reports_a_gap() {
+        let (store, session) = launch(&[]);
+        let keys = split(&store, &session);
+        let is_complete = || {
+            let preview = session.call("preview", json!({ "pattern": encode("*") }));
+            assert!(names(&preview["keys"]) == keys || preview["missing"].is_array(), "{preview}");
+            preview["missing"].is_null()
+        };
+        std::thread::scope(|scope| {
+            let moves = scope.spawn(move || {
+                [1, 2, 1, 2, 1, 2].into_iter().for_each(|to| store.move_slots(UPPER, to));
+                store
+            });
+            while !moves.is_finished() {
+                is_complete();
+            }
+            let _store = moves.join().unwrap();
+            until("the preview is complete", || is_complete().then_some(()));
+        });
     }
-    anonymous.reply("ACL SETUSER app resetkeys");
-    until("the session ends", || (app.send("command", whoami.clone()).status == 401).then_some(()));
+
+    #[test]
+    fn another_group_applies_the_permissions_of_the_sessions_user() {
+        let certificates = Certificates::new();
+        let flags = [certificates.flags("node"), vec!["--tls".into(), "optional".into()]].concat();
+        let (store, anonymous) = launch(&Vec::from_iter(flags.iter().map(String::as_str)));
+        let keys = split(&store, &anonymous);
+        let secret = keys_in(UPPER, "secret").next().unwrap();
+        anonymous.reply(&format!("SET {secret} v"));
+        // The nodes' certificate has this name.
+        anonymous.reply("ACL SETUSER localhost on >pw ~* +@all");
+        anonymous.reply("ACL SETUSER app on >pw %R~app:* +@all -@admin");
+        let app = Session::log_in(&anonymous.console, &json!({ "user": "app", "password": "pw" }));
+        until("both groups have the user", || (app.all_keys() == keys).then_some(()));
+        assert_eq!(app.edit(&keys[1], set_string("x")).status, 403);
+        assert_eq!(app.send("key", json!({ "key": encode(secret) })).status, 403);
+        assert_eq!(app.send("clients", json!({ "group": 2 })).status, 403);
+        let whoami = json!({ "words": [encode("ACL"), encode("WHOAMI")], "group": 2 });
+        for (session, user) in [(&app, "app"), (&anonymous, "default")] {
+            let reply = &session.call("command", whoami.clone())["reply"];
+            assert_eq!(decode(&reply["bytes"]), user.as_bytes());
+        }
+        anonymous.reply("ACL SETUSER app resetkeys");
+        until("the session ends", || {
+            (app.send("command", whoami.clone()).status == 401).then_some(())
+        });
+    }
 }

@@ -46,24 +46,6 @@ fn fill(fixture: &mut Fixture, command: &str, count: usize, word: impl Fn(usize)
 }
 
 #[test]
-fn the_tree_has_every_key_once_and_in_order() {
-    let mut fixture = Fixture::start(&[]);
-    fixture.run("SELECT 15");
-    let mut keys = hostile_names();
-    keys.extend([&b"a:"[..], b"a::", b"a:b", b"a;"].map(<[u8]>::to_vec));
-    keys.extend((0..250).map(|n| [b"bin:\xff\xff", n.to_string().as_bytes()].concat()));
-    keys.extend((0..450).map(|n| format!("f{}/{n}", n % 7).into_bytes()));
-    keys.extend((0..250).map(|n| format!("g{n}").into_bytes()));
-    keys.sort();
-    keys.iter().for_each(|key| fixture.set(key, "v"));
-    let session = fixture.session();
-    assert!(walk(&session, 15, b"") == keys);
-    assert_eq!(walk(&session, 0, b"").len(), 0);
-    assert_eq!(session.call("databases", json!({})), json!({ "15": keys.len() }));
-    assert_eq!(session.send("tree", json!({ "database": 16, "prefix": "" })).status, 422);
-}
-
-#[test]
 fn a_level_skips_large_folders_and_scans_use_small_pages() {
     let mut fixture = Fixture::start(&[]);
     fill(&mut fixture, "MSET", 5000, |n| format!("big:{n} v"));
@@ -98,39 +80,6 @@ fn read_all(session: &Session, key: &str) -> (Vec<Vec<u8>>, usize) {
         (most, cursor) = (most.max(rows.len()), page["next"].take());
     }
     (cells, most)
-}
-
-#[test]
-fn values_of_all_types_are_read_in_pages() {
-    let mut fixture = Fixture::start(&[]);
-    fill(&mut fixture, "HSET hash", 1050, |n| format!("{n} v"));
-    fill(&mut fixture, "SADD set", 1050, |n| format!("m{n}"));
-    fill(&mut fixture, "ZADD zset", 1050, |n| format!("{n} {n}"));
-    fill(&mut fixture, "RPUSH list", 1050, |n| n.to_string());
-    fill(&mut fixture, "ARMSET array", 1050, |n| format!("{} v", (n as u64) << 53));
-    (0..1050).for_each(|_| fixture.run("XADD stream * a b"));
-    let session = fixture.session();
-    for key in ["hash", "set", "zset", "list", "array", "stream"] {
-        let (page, (cells, most)) = (session.key(key), read_all(&session, key));
-        assert_eq!((&page["type"], &page["length"]), (&json!(key), &json!(1050)));
-        assert_eq!(BTreeSet::from_iter(cells).len(), 1050, "{key}");
-        assert!(most < 300, "{key}: {most}");
-    }
-    let text = "a\u{20ac}".repeat(100_000) + &"\u{20ac}".repeat(100_000);
-    fixture.set("text", &text);
-    let (pages, _) = read_all(&session, "text");
-    assert!(pages.len() == 3 && pages.iter().all(|page| str::from_utf8(page).is_ok()));
-    assert!(pages.concat() == text.as_bytes());
-
-    fill(&mut fixture, "RPUSH long", 2, |_| "x".repeat(1 << 20));
-    let page = session.key("long");
-    let cell = &page["rows"][0][0];
-    assert_eq!((decode(&cell["bytes"]).len(), &cell["length"]), (256 << 10, &json!(1 << 20)));
-    assert_eq!(page["next"], "1", "a page of long elements has few of them");
-    for cursor in ["-1", "x", "99999999999999999999"] {
-        let answer = session.send("key", json!({ "key": encode("list"), "cursor": cursor }));
-        assert_eq!(answer.status, 400);
-    }
 }
 
 /// Polls for changes, as the page does.
@@ -183,24 +132,80 @@ fn a_session_on_a_follower_survives_a_failover() {
     assert_eq!(session.call("status.json", json!({}))["node"]["id"], follower);
 }
 
-#[test]
-fn a_poll_reports_a_missing_leader_to_a_user_without_info() {
-    let (mut cluster, console) = (Cluster::prepare(2, 0, &["--fsync", "never"]), Place::free());
-    cluster.start_node_with(1, &["--console-listen", &console.client]);
-    cluster.start_node_with(2, &[]);
-    cluster.leader();
-    Session::log_in(&console.client, &json!({})).reply("ACL SETUSER reader on >pw ~* +@read");
-    let reader = Session::log_in(&console.client, &json!({ "user": "reader", "password": "pw" }));
-    assert_eq!(reader.send("status.json", json!({})).status, 403);
-    let await_leader = |expected: bool| {
-        until("the poll reports whether there is a leader", || {
-            let reply = reader.call("changes", json!({ "tree": true, "cursor": 0 }));
-            (reply["has_leader"] == expected && reply["live"] == expected).then_some(())
-        });
-    };
-    await_leader(true);
-    cluster.kill(2);
-    await_leader(false);
-    cluster.start_node_with(2, &[]);
-    await_leader(true);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_tree_has_every_key_once_and_in_order() {
+        let mut fixture = Fixture::start(&[]);
+        fixture.run("SELECT 15");
+        let mut keys = hostile_names();
+        keys.extend([&b"a:"[..], b"a::", b"a:b", b"a;"].map(<[u8]>::to_vec));
+        keys.extend((0..250).map(|n| [b"bin:\xff\xff", n.to_string().as_bytes()].concat()));
+        keys.extend((0..450).map(|n| format!("f{}/{n}", n % 7).into_bytes()));
+        keys.extend((0..250).map(|n| format!("g{n}").into_bytes()));
+        keys.sort();
+        keys.iter().for_each(|key| fixture.set(key, "v"));
+        let session = fixture.session();
+        assert!(walk(&session, 15, b"") == keys);
+        assert_eq!(walk(&session, 0, b"").len(), 0);
+        assert_eq!(session.call("databases", json!({})), json!({ "15": keys.len() }));
+        assert_eq!(session.send("tree", json!({ "database": 16, "prefix": "" })).status, 422);
+    }
+
+    #[test]
+    fn values_of_all_types_are_read_in_pages() {
+        let mut fixture = Fixture::start(&[]);
+        fill(&mut fixture, "HSET hash", 1050, |n| format!("{n} v"));
+        fill(&mut fixture, "SADD set", 1050, |n| format!("m{n}"));
+        fill(&mut fixture, "ZADD zset", 1050, |n| format!("{n} {n}"));
+        fill(&mut fixture, "RPUSH list", 1050, |n| n.to_string());
+        fill(&mut fixture, "ARMSET array", 1050, |n| format!("{} v", (n as u64) << 53));
+        (0..1050).for_each(|_| fixture.run("XADD stream * a b"));
+        let session = fixture.session();
+        for key in ["hash", "set", "zset", "list", "array", "stream"] {
+            let (page, (cells, most)) = (session.key(key), read_all(&session, key));
+            assert_eq!((&page["type"], &page["length"]), (&json!(key), &json!(1050)));
+            assert_eq!(BTreeSet::from_iter(cells).len(), 1050, "{key}");
+            assert!(most < 300, "{key}: {most}");
+        }
+        let text = "a\u{20ac}".repeat(100_000) + &"\u{20ac}".repeat(100_000);
+        fixture.set("text", &text);
+        let (pages, _) = read_all(&session, "text");
+        assert!(pages.len() == 3 && pages.iter().all(|page| str::from_utf8(page).is_ok()));
+        assert!(pages.concat() == text.as_bytes());
+
+        fill(&mut fixture, "RPUSH long", 2, |_| "x".repeat(1 << 20));
+        let page = session.key("long");
+        let cell = &page["rows"][0][0];
+        assert_eq!((decode(&cell["bytes"]).len(), &cell["length"]), (256 << 10, &json!(1 << 20)));
+        assert_eq!(page["next"], "1", "a page of long elements has few of them");
+        for cursor in ["-1", "x", "99999999999999999999"] {
+            let answer = session.send("key", json!({ "key": encode("list"), "cursor": cursor }));
+            assert_eq!(answer.status, 400);
+        }
+    }
+
+    #[test]
+    fn a_poll_reports_a_missing_leader_to_a_user_without_info() {
+        let (mut cluster, console) = (Cluster::prepare(2, 0, &["--fsync", "never"]), Place::free());
+        cluster.start_node_with(1, &["--console-listen", &console.client]);
+        cluster.start_node_with(2, &[]);
+        cluster.leader();
+        Session::log_in(&console.client, &json!({})).reply("ACL SETUSER reader on >pw ~* +@read");
+        let reader =
+            Session::log_in(&console.client, &json!({ "user": "reader", "password": "pw" }));
+        assert_eq!(reader.send("status.json", json!({})).status, 403);
+        let await_leader = |expected: bool| {
+            until("the poll reports whether there is a leader", || {
+                let reply = reader.call("changes", json!({ "tree": true, "cursor": 0 }));
+                (reply["has_leader"] == expected && reply["live"] == expected).then_some(())
+            });
+        };
+        await_leader(true);
+        cluster.kill(2);
+        await_leader(false);
+        cluster.start_node_with(2, &[]);
+        await_leader(true);
+    }
 }

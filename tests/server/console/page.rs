@@ -10,32 +10,6 @@ use crate::support::http::try_send;
 
 const ROWS: &str = "[...document.querySelectorAll('[role=treeitem] .name')]";
 
-#[test]
-fn the_page_browses_and_edits_keys() {
-    let etcd = Place::free().client;
-    let mut fixture = Fixture::start(&["--etcd-listen", &etcd]);
-    fixture.run("ACL SETUSER app on >pw ~app:* +@all -@admin");
-    let mut browser = Browser::open(&fixture.console);
-    resize(&mut browser, 1200);
-    browser.wait_for("document.getElementById('live').textContent == 'live'");
-    hostile_names_are_text_and_round_trip(&mut fixture, &mut browser);
-    json_keeps_its_bytes_and_a_conflict_is_shown(&mut fixture, &mut browser);
-    commands_are_completed_confirmed_and_recalled(&mut fixture, &mut browser);
-    a_pending_entry_is_claimed_and_acknowledged(&mut fixture, &mut browser);
-    renaming_asks_before_it_replaces_a_key(&mut fixture, &mut browser);
-    only_the_previewed_keys_are_deleted(&mut fixture, &mut browser);
-    gaps_and_unknown_outcomes_are_shown(&mut browser);
-    a_client_is_disconnected(&fixture, &mut browser);
-    an_etcd_key_is_shown_as_text(&etcd, &mut browser);
-    a_document_is_folded_and_edited(&mut fixture, &mut browser);
-    a_query_links_to_its_keys(&mut fixture, &mut browser);
-    collections_are_filtered_and_show_their_times(&mut fixture, &mut browser);
-    a_channel_is_listed_while_it_has_a_subscriber(&fixture, &mut browser);
-    no_figure_stands_alone(&mut browser);
-    every_view_fits_a_phone(&mut fixture, &mut browser);
-    a_restricted_user_logs_in(&mut fixture, &mut browser);
-}
-
 fn resize(browser: &mut Browser, width: u32) {
     let screen = json!({ "width": width, "height": 640, "deviceScaleFactor": 1, "mobile": false });
     browser.call("Emulation.setDeviceMetricsOverride", screen);
@@ -442,4 +416,34 @@ fn a_restricted_user_logs_in(fixture: &mut Fixture, browser: &mut Browser) {
     fixture.run("ACL SETUSER app >other");
     browser.wait_for("document.getElementById('login').open");
     assert_eq!(browser.value("document.body.innerText.includes('hash')"), false);
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn the_page_browses_and_edits_keys() {
+        let etcd = Place::free().client;
+        let mut fixture = Fixture::start(&["--etcd-listen", &etcd]);
+        fixture.run("ACL SETUSER app on >pw ~app:* +@all -@admin");
+        let mut browser = Browser::open(&fixture.console);
+        resize(&mut browser, 1200);
+        browser.wait_for("document.getElementById('live').textContent == 'live'");
+        hostile_names_are_text_and_round_trip(&mut fixture, &mut browser);
+        json_keeps_its_bytes_and_a_conflict_is_shown(&mut fixture, &mut browser);
+        commands_are_completed_confirmed_and_recalled(&mut fixture, &mut browser);
+        a_pending_entry_is_claimed_and_acknowledged(&mut fixture, &mut browser);
+        renaming_asks_before_it_replaces_a_key(&mut fixture, &mut browser);
+        only_the_previewed_keys_are_deleted(&mut fixture, &mut browser);
+        gaps_and_unknown_outcomes_are_shown(&mut browser);
+        a_client_is_disconnected(&fixture, &mut browser);
+        an_etcd_key_is_shown_as_text(&etcd, &mut browser);
+        a_document_is_folded_and_edited(&mut fixture, &mut browser);
+        a_query_links_to_its_keys(&mut fixture, &mut browser);
+        collections_are_filtered_and_show_their_times(&mut fixture, &mut browser);
+        a_channel_is_listed_while_it_has_a_subscriber(&fixture, &mut browser);
+        no_figure_stands_alone(&mut browser);
+        every_view_fits_a_phone(&mut fixture, &mut browser);
+        a_restricted_user_logs_in(&mut fixture, &mut browser);
+    }
 }

@@ -98,38 +98,6 @@ fn start_with_tls(certificates: &Certificates, host: &str, flags: &[&str]) -> (S
 }
 
 #[test]
-fn beyond_loopback_it_needs_tls_and_a_password() {
-    let data = tempfile::tempdir().unwrap();
-    let exit = Server::try_start(data.path(), &["--console-listen", "0.0.0.0:0"]).err().unwrap();
-    assert!(exit.error_line().contains("the console requires TLS"), "{exit:?}");
-
-    let certificates = Certificates::new();
-    certificates.renew_node_as("db1.example");
-    let (server, port) = start_with_tls(&certificates, "0.0.0.0", &[]);
-    let request = |path: &str, arguments: &[&str]| {
-        curl(&certificates, &format!("https://127.0.0.1:{port}{path}"), arguments)
-    };
-    let log_in = |body: &str| request("/api/login", &["-d", body]);
-    assert_eq!([request("/", &[]), log_in("{}")], [503, 503], "there are no users");
-    let mut admin = Resp::connect(server.address());
-    admin.ask(&["ACL", "SETUSER", "ada", "on", ">pw", "~*", "+@all"]);
-    admin.ask(&["ACL", "SETUSER", "bob", "on", ">pw"]);
-    let ada = r#"{"user":"ada","password":"pw"}"#;
-    assert_eq!([request("/", &[]), log_in(ada)], [200, 200]);
-    assert_eq!([log_in("{}"), log_in(r#"{"user":"default"}"#)], [401, 403]);
-    assert_eq!(curl(&certificates, &format!("http://127.0.0.1:{port}/"), &[]), 403);
-    let hosts = ["Host: db1.example", "Host: db2.example"];
-    assert_eq!(hosts.map(|host| request("/", &["-H", host])), [200, 403]);
-    admin.ask(&["ACL", "SETUSER", "ada", "nopass"]);
-    assert_eq!(log_in(ada), 403);
-
-    certificates.renew_node_as("db2.example");
-    let pid = rustix::process::Pid::from_raw(server.pid().cast_signed()).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
-    until("the certificate is reloaded", || (request("/", &["-H", hosts[1]]) == 200).then_some(()));
-}
-
-#[test]
 fn required_client_certificates_apply_even_on_loopback() {
     let certificates = Certificates::new();
     let flags = ["--tls", "required", "--tls-require-client-cert"];
@@ -141,4 +109,43 @@ fn required_client_certificates_apply_even_on_loopback() {
     };
     assert_eq!([log_in("http", &[]), log_in("https", &[])], [403, 0]);
     assert_eq!(log_in("https", &["--cert", &certificate, "--key", &key]), 200);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn beyond_loopback_it_needs_tls_and_a_password() {
+        let data = tempfile::tempdir().unwrap();
+        let exit =
+            Server::try_start(data.path(), &["--console-listen", "0.0.0.0:0"]).err().unwrap();
+        assert!(exit.error_line().contains("the console requires TLS"), "{exit:?}");
+
+        let certificates = Certificates::new();
+        certificates.renew_node_as("db1.example");
+        let (server, port) = start_with_tls(&certificates, "0.0.0.0", &[]);
+        let request = |path: &str, arguments: &[&str]| {
+            curl(&certificates, &format!("https://127.0.0.1:{port}{path}"), arguments)
+        };
+        let log_in = |body: &str| request("/api/login", &["-d", body]);
+        assert_eq!([request("/", &[]), log_in("{}")], [503, 503], "there are no users");
+        let mut admin = Resp::connect(server.address());
+        admin.ask(&["ACL", "SETUSER", "ada", "on", ">pw", "~*", "+@all"]);
+        admin.ask(&["ACL", "SETUSER", "bob", "on", ">pw"]);
+        let ada = r#"{"user":"ada","password":"pw"}"#;
+        assert_eq!([request("/", &[]), log_in(ada)], [200, 200]);
+        assert_eq!([log_in("{}"), log_in(r#"{"user":"default"}"#)], [401, 403]);
+        assert_eq!(curl(&certificates, &format!("http://127.0.0.1:{port}/"), &[]), 403);
+        let hosts = ["Host: db1.example", "Host: db2.example"];
+        assert_eq!(hosts.map(|host| request("/", &["-H", host])), [200, 403]);
+        admin.ask(&["ACL", "SETUSER", "ada", "nopass"]);
+        assert_eq!(log_in(ada), 403);
+
+        certificates.renew_node_as("db2.example");
+        let pid = rustix::process::Pid::from_raw(server.pid().cast_signed()).unwrap();
+        rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
+        until("the certificate is reloaded", || {
+            (request("/", &["-H", hosts[1]]) == 200).then_some(())
+        });
+    }
 }

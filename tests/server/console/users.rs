@@ -63,26 +63,6 @@ fn a_restricted_user_sees_no_other_key_names() {
 }
 
 #[test]
-fn a_reader_can_browse_but_not_edit() {
-    let mut fixture = Fixture::start(&[]);
-    fixture.run("SET k v");
-    for rules in ["~* +@read", "~* +@read +@write", "~* +@read +@transaction"] {
-        let reader = fixture.user("reader", &format!("-@all {rules}"));
-        assert_eq!(names(&reader.call("tree", json!({ "prefix": "" }))["entries"]), ["k"]);
-        assert_eq!(
-            reader.key("k")["may"],
-            json!({ "edit": false, "expire": false, "rename": false, "delete": false })
-        );
-        assert_eq!(reader.edit("k", set_string("x")).status, 403, "{rules}");
-        assert_eq!(reader.key("k")["rows"][0][0]["bytes"], encode("v"));
-        for request in ["hot", "slow", "status.json"] {
-            assert_eq!(reader.send(request, json!({})).status, 403, "{request}");
-        }
-        fixture.run("ACL DELUSER reader");
-    }
-}
-
-#[test]
 fn a_session_is_listed_and_audited_with_the_browsers_address() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("audit.log");
@@ -100,30 +80,6 @@ fn a_session_is_listed_and_audited_with_the_browsers_address() {
 }
 
 #[test]
-fn a_session_ends_by_logout_and_by_any_change_of_its_user() {
-    let mut fixture = Fixture::start(&[]);
-    let status = |session: &Session| session.send("session", json!({})).status;
-    let ada = fixture.user("ada", "~* +@all");
-    ada.call("logout", json!({}));
-    assert_eq!(status(&ada), 401);
-    until("its connections close", || {
-        (!fixture.query::<String>("CLIENT LIST").contains("user=ada")).then_some(())
-    });
-    let anonymous = fixture.session();
-    for change in ["SETUSER ada >other", "SETUSER ada -get", "SETUSER ada off", "DELUSER ada"] {
-        let ada = fixture.user("ada", "");
-        fixture.run(&format!("ACL {change}"));
-        until(change, || (status(&ada) == 401).then_some(()));
-    }
-    assert_eq!(status(&anonymous), 200, "other users are not affected");
-    let wrong = json!({ "user": "ada", "password": "pw" });
-    assert_eq!(post(&fixture.console, "login", "", &wrong).status, 401);
-    fixture.run("ACL SETUSER default >pw");
-    until("a password is needed", || (status(&anonymous) == 401).then_some(()));
-    assert_eq!(post(&fixture.console, "login", "", &json!({})).status, 401);
-}
-
-#[test]
 fn sessions_are_limited_per_user_and_in_total() {
     let mut fixture = Fixture::start(&[]);
     let log_in = |console: &str, user: usize| {
@@ -135,4 +91,52 @@ fn sessions_are_limited_per_user_and_in_total() {
     (0..4).for_each(|user| fixture.run(&format!("ACL SETUSER u{user} on nopass")));
     (0..48).for_each(|login| assert_eq!(log_in(&fixture.console, login % 3), 200));
     assert_eq!(log_in(&fixture.console, 3), 503);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_reader_can_browse_but_not_edit() {
+        let mut fixture = Fixture::start(&[]);
+        fixture.run("SET k v");
+        for rules in ["~* +@read", "~* +@read +@write", "~* +@read +@transaction"] {
+            let reader = fixture.user("reader", &format!("-@all {rules}"));
+            assert_eq!(names(&reader.call("tree", json!({ "prefix": "" }))["entries"]), ["k"]);
+            assert_eq!(
+                reader.key("k")["may"],
+                json!({ "edit": false, "expire": false, "rename": false, "delete": false })
+            );
+            assert_eq!(reader.edit("k", set_string("x")).status, 403, "{rules}");
+            assert_eq!(reader.key("k")["rows"][0][0]["bytes"], encode("v"));
+            for request in ["hot", "slow", "status.json"] {
+                assert_eq!(reader.send(request, json!({})).status, 403, "{request}");
+            }
+            fixture.run("ACL DELUSER reader");
+        }
+    }
+
+    #[test]
+    fn a_session_ends_by_logout_and_by_any_change_of_its_user() {
+        let mut fixture = Fixture::start(&[]);
+        let status = |session: &Session| session.send("session", json!({})).status;
+        let ada = fixture.user("ada", "~* +@all");
+        ada.call("logout", json!({}));
+        assert_eq!(status(&ada), 401);
+        until("its connections close", || {
+            (!fixture.query::<String>("CLIENT LIST").contains("user=ada")).then_some(())
+        });
+        let anonymous = fixture.session();
+        for change in ["SETUSER ada >other", "SETUSER ada -get", "SETUSER ada off", "DELUSER ada"] {
+            let ada = fixture.user("ada", "");
+            fixture.run(&format!("ACL {change}"));
+            until(change, || (status(&ada) == 401).then_some(()));
+        }
+        assert_eq!(status(&anonymous), 200, "other users are not affected");
+        let wrong = json!({ "user": "ada", "password": "pw" });
+        assert_eq!(post(&fixture.console, "login", "", &wrong).status, 401);
+        fixture.run("ACL SETUSER default >pw");
+        until("a password is needed", || (status(&anonymous) == 401).then_some(()));
+        assert_eq!(post(&fixture.console, "login", "", &json!({})).status, 401);
+    }
 }

@@ -72,33 +72,6 @@ fn a_cluster_reconnects_after_all_addresses_change() {
     assert_eq!(returned.ask("WHO_IS_LEADER"), format!("LEADER {}", new.address(leader)));
 }
 
-/// A node cannot distinguish a changed address from a port mapping.
-#[test]
-fn an_unreachable_node_logs_the_address_that_its_peers_use() {
-    let mut cluster = stopped();
-    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
-    let new = Place::free();
-    let mut lost = Process::start(
-        kvorum().args(["serve", "--id", "3", "--data"]).arg(cluster.data(3)).args([
-            "--listen",
-            &new.client,
-            "--peer-listen",
-            &new.peer,
-        ]),
-    );
-    let line = format!(
-        "does not connect back to this node at {}; if that address is wrong, restart this node \
-         with the correct --member 3=CLIENT/PEER",
-        cluster.peer_address(3)
-    );
-    lost.stderr.wait_for(&line);
-    lost.kill();
-    cluster.omit_member_flags(3);
-    cluster.start_node_with(3, &["--member", &format!("3={}/{}", new.client, new.peer)]);
-    let mut found = Text::connect(&new.client);
-    until("it is found", || (found.ask("GET k") == "VALUE v").then_some(()));
-}
-
 #[test]
 fn two_nodes_can_swap_addresses() {
     let old = stopped();
@@ -106,19 +79,50 @@ fn two_nodes_can_swap_addresses() {
     assert_at_home(&mut moved(&old, places.into()));
 }
 
-#[test]
-fn another_cluster_can_use_the_old_addresses() {
-    let old = stopped();
-    // Configured alike, so its id is the same.
-    let places = [1, 2, 3].map(|id| place_of(&old, id));
-    let mut other = Cluster::prepare_at(places.into(), 3, &[]);
-    (1..=3).for_each(|id| other.start_node(id));
-    assert_eq!(other.text(other.leader()).ask("SET k other"), "OK");
-    other.wait_until_applied(&[1, 2, 3]);
-    let mut new = moved(&old, (0..3).map(|_| Place::free()).collect());
-    assert_at_home(&mut new);
-    assert_eq!(other.text(other.leader()).ask("GET k"), "VALUE other");
-    for id in 1..=3 {
-        assert_eq!(other.terminate(id).code, Some(0));
+mod slow {
+    use super::*;
+
+    /// A node cannot distinguish a changed address from a port mapping.
+    #[test]
+    fn an_unreachable_node_logs_the_address_that_its_peers_use() {
+        let mut cluster = stopped();
+        [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+        let new = Place::free();
+        let mut lost = Process::start(
+            kvorum().args(["serve", "--id", "3", "--data"]).arg(cluster.data(3)).args([
+                "--listen",
+                &new.client,
+                "--peer-listen",
+                &new.peer,
+            ]),
+        );
+        let line = format!(
+            "does not connect back to this node at {}; if that address is wrong, restart this node \
+             with the correct --member 3=CLIENT/PEER",
+            cluster.peer_address(3)
+        );
+        lost.stderr.wait_for(&line);
+        lost.kill();
+        cluster.omit_member_flags(3);
+        cluster.start_node_with(3, &["--member", &format!("3={}/{}", new.client, new.peer)]);
+        let mut found = Text::connect(&new.client);
+        until("it is found", || (found.ask("GET k") == "VALUE v").then_some(()));
+    }
+
+    #[test]
+    fn another_cluster_can_use_the_old_addresses() {
+        let old = stopped();
+        // Configured alike, so its id is the same.
+        let places = [1, 2, 3].map(|id| place_of(&old, id));
+        let mut other = Cluster::prepare_at(places.into(), 3, &[]);
+        (1..=3).for_each(|id| other.start_node(id));
+        assert_eq!(other.text(other.leader()).ask("SET k other"), "OK");
+        other.wait_until_applied(&[1, 2, 3]);
+        let mut new = moved(&old, (0..3).map(|_| Place::free()).collect());
+        assert_at_home(&mut new);
+        assert_eq!(other.text(other.leader()).ask("GET k"), "VALUE other");
+        for id in 1..=3 {
+            assert_eq!(other.terminate(id).code, Some(0));
+        }
     }
 }

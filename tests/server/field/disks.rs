@@ -110,59 +110,6 @@ fn a_file_system_without_direct_io_gets_buffered_writes() {
     assert_eq!(server.status_number("keys"), 21);
 }
 
-/// fsync of a directory is EINVAL there; that of the log's files is fdatasync.
-#[test]
-fn the_log_works_without_directory_syncs() {
-    if !strace::is_allowed() {
-        return;
-    }
-    let mut server = Server::start(&[]);
-    let mut client = server.text();
-    assert_eq!(client.ask("SET before v"), "OK");
-    let strace = Strace::inject(server.pid(), "fsync", "error=EINVAL");
-    let value = "v".repeat(1 << 20);
-    // More data than the existing segments hold.
-    for n in 0..40 {
-        assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
-    }
-    strace.detach();
-    let exit = server.kill();
-    assert!(exit.stderr.contains("cannot sync directories"), "{}", exit.stderr);
-    server.start_again();
-    assert_eq!(server.status_number("keys"), 41);
-}
-
-#[test]
-fn a_full_btrfs_refuses_writes_until_there_is_space() {
-    if !disk::is_allowed() {
-        return;
-    }
-    let disk = SmallDisk::btrfs(256);
-    let data = disk.path().join("data");
-    let mut server = Server::start_in(&data, &[]);
-    let mut client = server.text();
-    assert_eq!(client.ask("SET first v"), "OK");
-    let ballast = disk.fill_completely();
-    let value = "v".repeat(256 << 10);
-    let mut stored = 0;
-    let refusal = loop {
-        match client.ask(&format!("SET k{stored} {value}")) {
-            reply if reply == "OK" => stored += 1,
-            reply => break reply,
-        }
-        assert!(stored < 2000, "more was stored than the disk has room for");
-    };
-    assert!(refusal.starts_with("ERROR DISK_FULL "), "{refusal}");
-    assert_eq!(client.ask("GET first"), "VALUE v");
-    drop(ballast);
-    until("there is space again", || {
-        (client.ask(&format!("SET again {value}")) == "OK").then_some(())
-    });
-    server.kill();
-    server.start_again();
-    assert_eq!(server.status_number("keys"), stored + 2);
-}
-
 #[test]
 fn a_last_segment_that_has_lost_its_unused_end_is_read() {
     let mut server = Server::start(&[]);
@@ -183,73 +130,141 @@ fn a_last_segment_that_has_lost_its_unused_end_is_read() {
     assert!(words.contains(text(&path)) && words.contains("kvorum restore"), "{words}");
 }
 
-#[test]
-fn one_node_of_three_is_restored_as_a_new_cluster() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut old = Cluster::start(3);
-    let leader = old.leader();
-    for n in 0..50 {
-        assert_eq!(old.text(leader).ask(&format!("SET k{n} {n}")), "OK");
+mod programs {
+    use super::*;
+
+    #[test]
+    fn a_full_btrfs_refuses_writes_until_there_is_space() {
+        if !disk::is_allowed() {
+            return;
+        }
+        let disk = SmallDisk::btrfs(256);
+        let data = disk.path().join("data");
+        let mut server = Server::start_in(&data, &[]);
+        let mut client = server.text();
+        assert_eq!(client.ask("SET first v"), "OK");
+        let ballast = disk.fill_completely();
+        let value = "v".repeat(256 << 10);
+        let mut stored = 0;
+        let refusal = loop {
+            match client.ask(&format!("SET k{stored} {value}")) {
+                reply if reply == "OK" => stored += 1,
+                reply => break reply,
+            }
+            assert!(stored < 2000, "more was stored than the disk has room for");
+        };
+        assert!(refusal.starts_with("ERROR DISK_FULL "), "{refusal}");
+        assert_eq!(client.ask("GET first"), "VALUE v");
+        drop(ballast);
+        until("there is space again", || {
+            (client.ask(&format!("SET again {value}")) == "OK").then_some(())
+        });
+        server.kill();
+        server.start_again();
+        assert_eq!(server.status_number("keys"), stored + 2);
     }
-    old.wait_until_applied(&[1, 2, 3]);
-    let left = old.followers()[0];
-    let (data, new) = (old.data(left), temp.path().join("new"));
-    (1..=3).filter(|id| *id != left).for_each(|id| old.kill(id));
-    let restore = ["restore", text(&data), "--data", text(&new)];
-    let refusal = fails(&restore);
-    assert!(refusal.contains("a node is running there"), "{refusal}");
-    let backup = temp.path().join("backup");
-    let hint =
-        fails(&["backup", "--servers", old.address(left), "--timeout-ms", "500", text(&backup)]);
-    assert!(hint.contains("kvorum restore makes a new cluster"), "{hint}");
-    old.kill(left);
-    let before = image(&data);
-    let printed = works(&restore);
-    assert!(
-        printed.contains(" keys=50\n") && printed.contains("only other nodes have"),
-        "{printed}"
-    );
-    assert!(image(&data) == before, "the source was changed");
-    let restored = Server::start_in(&new, &[]);
-    for n in 0..50 {
-        assert_eq!(restored.text().ask(&format!("GET k{n}")), format!("VALUE {n}"));
-    }
-    assert_eq!(restored.text().ask("SET more v"), "OK");
 }
 
-/// The log has a snapshot, later entries, and then damage.
-#[test]
-fn the_intact_part_of_a_damaged_log_is_restored() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut server = Server::start(&[]);
-    let mut client = server.text();
-    for n in 0..20 {
-        assert_eq!(client.ask(&format!("SET k{n} v{n}")), "OK");
-        if n == 4 {
-            assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+mod slow {
+    use super::*;
+
+    /// fsync of a directory is EINVAL there; that of the log's files is fdatasync.
+    #[test]
+    fn the_log_works_without_directory_syncs() {
+        if !strace::is_allowed() {
+            return;
         }
+        let mut server = Server::start(&[]);
+        let mut client = server.text();
+        assert_eq!(client.ask("SET before v"), "OK");
+        let strace = Strace::inject(server.pid(), "fsync", "error=EINVAL");
+        let value = "v".repeat(1 << 20);
+        // More data than the existing segments hold.
+        for n in 0..40 {
+            assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
+        }
+        strace.detach();
+        let exit = server.kill();
+        assert!(exit.stderr.contains("cannot sync directories"), "{}", exit.stderr);
+        server.start_again();
+        assert_eq!(server.status_number("keys"), 41);
     }
-    server.terminate();
-    let path = last_segment(server.data());
-    let bytes = fs::read(&path).unwrap();
-    let at = bytes.windows(3).rposition(|found| found == b"v15").expect("it is in the log");
-    let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
-    file.write_all_at(b"?", at as u64).unwrap();
-    let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
-    assert!(exit.error_line().contains("from the intact part of this one"), "{exit:?}");
-    // Neither file is needed, because the segments have the same information.
-    fs::remove_file(server.data().join("identity")).unwrap();
-    fs::remove_file(server.data().join("LOCK")).unwrap();
-    let new = temp.path().join("new");
-    let printed = works(&["restore", text(server.data()), "--data", text(&new)]);
-    assert!(
-        printed.contains(&format!("truncated at the first damage: {}", text(&path))),
-        "{printed}"
-    );
-    assert!(printed.contains("missing: index "), "{printed}");
-    let restored = Server::start_in(&new, &[]);
-    assert_eq!(restored.status_number("keys"), 15);
-    assert_eq!(restored.text().ask("GET k14"), "VALUE v14");
-    let nothing = fails(&["restore", text(temp.path()), "--data", text(&temp.path().join("x"))]);
-    assert!(nothing.contains("no data to restore"), "{nothing}");
+
+    #[test]
+    fn one_node_of_three_is_restored_as_a_new_cluster() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut old = Cluster::start(3);
+        let leader = old.leader();
+        for n in 0..50 {
+            assert_eq!(old.text(leader).ask(&format!("SET k{n} {n}")), "OK");
+        }
+        old.wait_until_applied(&[1, 2, 3]);
+        let left = old.followers()[0];
+        let (data, new) = (old.data(left), temp.path().join("new"));
+        (1..=3).filter(|id| *id != left).for_each(|id| old.kill(id));
+        let restore = ["restore", text(&data), "--data", text(&new)];
+        let refusal = fails(&restore);
+        assert!(refusal.contains("a node is running there"), "{refusal}");
+        let backup = temp.path().join("backup");
+        let hint = fails(&[
+            "backup",
+            "--servers",
+            old.address(left),
+            "--timeout-ms",
+            "500",
+            text(&backup),
+        ]);
+        assert!(hint.contains("kvorum restore makes a new cluster"), "{hint}");
+        old.kill(left);
+        let before = image(&data);
+        let printed = works(&restore);
+        assert!(
+            printed.contains(" keys=50\n") && printed.contains("only other nodes have"),
+            "{printed}"
+        );
+        assert!(image(&data) == before, "the source was changed");
+        let restored = Server::start_in(&new, &[]);
+        for n in 0..50 {
+            assert_eq!(restored.text().ask(&format!("GET k{n}")), format!("VALUE {n}"));
+        }
+        assert_eq!(restored.text().ask("SET more v"), "OK");
+    }
+
+    /// The log has a snapshot, later entries, and then damage.
+    #[test]
+    fn the_intact_part_of_a_damaged_log_is_restored() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut server = Server::start(&[]);
+        let mut client = server.text();
+        for n in 0..20 {
+            assert_eq!(client.ask(&format!("SET k{n} v{n}")), "OK");
+            if n == 4 {
+                assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+            }
+        }
+        server.terminate();
+        let path = last_segment(server.data());
+        let bytes = fs::read(&path).unwrap();
+        let at = bytes.windows(3).rposition(|found| found == b"v15").expect("it is in the log");
+        let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
+        file.write_all_at(b"?", at as u64).unwrap();
+        let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
+        assert!(exit.error_line().contains("from the intact part of this one"), "{exit:?}");
+        // Neither file is needed, because the segments have the same information.
+        fs::remove_file(server.data().join("identity")).unwrap();
+        fs::remove_file(server.data().join("LOCK")).unwrap();
+        let new = temp.path().join("new");
+        let printed = works(&["restore", text(server.data()), "--data", text(&new)]);
+        assert!(
+            printed.contains(&format!("truncated at the first damage: {}", text(&path))),
+            "{printed}"
+        );
+        assert!(printed.contains("missing: index "), "{printed}");
+        let restored = Server::start_in(&new, &[]);
+        assert_eq!(restored.status_number("keys"), 15);
+        assert_eq!(restored.text().ask("GET k14"), "VALUE v14");
+        let nothing =
+            fails(&["restore", text(temp.path()), "--data", text(&temp.path().join("x"))]);
+        assert!(nothing.contains("no data to restore"), "{nothing}");
+    }
 }

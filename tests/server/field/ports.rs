@@ -17,51 +17,6 @@ use crate::support::until;
 
 const MIB: usize = 1 << 20;
 
-/// Each writes everything before it reads the first reply, as the pipelines of most clients do.
-#[test]
-fn a_pipeline_that_is_read_late_gets_all_replies() {
-    const REQUESTS: u32 = 100_000;
-    let server = Server::start(&[]);
-    let value = vec![b'x'; 1000];
-    let mut resp = Vec::new();
-    let mut text = Vec::new();
-    let mut binary = PREFACE.to_vec();
-    for n in 0..REQUESTS {
-        let key = format!("k{}", n % 100);
-        resp.extend(encode(&[b"SET", key.as_bytes(), &value]));
-        resp.extend(encode(&[b"GET", key.as_bytes()]));
-        text.extend(format!("GET k{}\n", n % 100).as_bytes());
-        let head = RequestHead { id: n, ..RequestHead::default() };
-        encode_request(&mut binary, &head, &Request::Read(Read::Get(key.as_bytes())));
-    }
-    let mut client = server.raw();
-    client.send(&resp);
-    let reply = [b"+OK\r\n$1000\r\n", &value[..], b"\r\n"].concat();
-    for _ in 0..REQUESTS {
-        assert!(client.bytes(reply.len()) == reply);
-    }
-    let before = resident_bytes(server.pid());
-    let mut client = server.raw();
-    client.send(&text);
-    let reply = [b"VALUE ", &value[..]].concat();
-    for _ in 0..REQUESTS {
-        assert!(client.line_bytes().expect("all replies come") == reply);
-    }
-    let mut client = server.raw();
-    client.send(&binary);
-    // The requests are kept, and not the hundred megabytes of replies.
-    let grown = resident_bytes(server.pid()).saturating_sub(before);
-    assert!(grown < 64 * MIB, "grown by {} MiB", grown / MIB);
-    client.finish();
-    let replies = client.rest();
-    let mut rest = &replies[PREFACE.len()..];
-    for _ in 0..REQUESTS {
-        let (frame, length) = decode_response(rest).expect("sound").expect("all replies come");
-        assert!(matches!(frame.response, Response::Value { .. }));
-        rest = &rest[length..];
-    }
-}
-
 /// HAProxy's usual `tcp-check` for Redis, and other inline health checks.
 #[test]
 fn health_checks_for_redis_are_answered_and_leave_no_line_in_the_log() {
@@ -157,34 +112,6 @@ fn a_client_beyond_the_limit_gets_the_error_of_its_protocol() {
     assert_eq!(served.ask("PING"), "PONG");
 }
 
-#[test]
-fn a_hundred_thousand_keys_are_written_and_read_at_once() {
-    const KEYS: usize = 100_000;
-    let server = Server::start(&[]);
-    let keys: Vec<Vec<u8>> = (0..KEYS).map(|n| format!("user:{n}").into_bytes()).collect();
-    let mut client = server.raw();
-    let list = |name: &'static [u8], keys: &[Vec<u8>], value: Option<&'static [u8]>| {
-        let pairs = keys.iter().flat_map(|key| std::iter::once(&key[..]).chain(value));
-        encode(&std::iter::once(name).chain(pairs).collect::<Vec<_>>())
-    };
-    let mut ask = |request: Vec<u8>| {
-        client.send(&request);
-        client.line().expect("the connection stays open")
-    };
-    assert_eq!(ask(list(b"MSET", &keys, Some(b"v"))), "+OK\r");
-    assert_eq!(ask(encode(&[b"DBSIZE"])), ":100000\r");
-    assert_eq!(ask(list(b"EXISTS", &keys, None)), ":100000\r");
-    assert_eq!(ask(list(b"MGET", &keys, None)), "*100000\r");
-    assert!(client.bytes(KEYS * 7) == b"$1\r\nv\r\n".repeat(KEYS));
-    // Too many bytes are handled like too many keys, even within a pipeline.
-    let too_large = list(b"MSET", &keys, Some(&[b'x'; 1000]));
-    client.send(&[encode(&[b"PING"]), too_large, encode(&[b"STRLEN", b"user:7"])].concat());
-    assert_eq!(client.line().as_deref(), Some("+PONG\r"));
-    let reply = client.line().expect("a reason");
-    assert!(reply.starts_with("-ERR the request is over the limit of "), "{reply}");
-    assert_eq!(client.line().as_deref(), Some(":1\r"));
-}
-
 /// Returns a free port of the loopback interface.
 fn free_port() -> String {
     free_address().rsplit(':').next().expect("it has a port").to_owned()
@@ -223,65 +150,6 @@ fn files_of_redis_commands_go_to_the_port_for_resp() {
     // The text protocol keeps quotes as part of the value.
     assert_eq!(text.ask("SET quoted \"v\""), "OK");
     assert_eq!(text.ask("GET quoted"), "VALUE \"v\"");
-}
-
-#[test]
-fn a_piped_file_of_redis_commands_is_not_read_as_text() {
-    let server = Server::start(&[]);
-    let (port, mut text) = (server.address().rsplit_once(':').unwrap().1, server.text());
-    let many: String = (0..50_000).map(|n| format!("SET k{n} v EX 1000\n")).collect();
-    for file in ["SET session v EX 1000\r\nHSET h f 1\r\n", &(many + "SET session v EX 1000")] {
-        let output = pipe(port, file);
-        assert!(String::from_utf8_lossy(&output.stdout).contains("errors: 0"), "{output:?}");
-        assert_eq!(text.ask("GET session"), "VALUE v");
-        assert_eq!(text.ask("DELETE session"), "OK");
-    }
-    // A text client waits for its reply, or closes its side.
-    assert_eq!(server.text().ask("SET waits v EX 1000"), "OK");
-    let mut closes = server.raw();
-    closes.send(b"SET closes v NX\nGET closes\nGET waits\n");
-    closes.finish();
-    assert_eq!(closes.rest(), b"OK\nVALUE v NX\nVALUE v EX 1000\n");
-}
-
-/// One client sends forever and never reads, beside a well-behaved one.
-#[test]
-fn only_the_client_with_too_many_unread_replies_is_closed() {
-    let mut server = Server::start(&["--client-output-max", "16MiB"]);
-    let mut good = server.text();
-    assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
-    let mut slow = server.raw();
-    slow.send(&b"GET big\n".repeat(10));
-    let address = server.address().to_owned();
-    let greedy = std::thread::spawn(move || {
-        let mut greedy = Raw::connect(&address);
-        let requests = encode(&[b"GET", b"big"]).repeat(10_000);
-        while greedy.send_if_possible(&requests) {}
-    });
-    let before = resident_bytes(server.pid());
-    while !greedy.is_finished() {
-        assert_eq!(good.ask("GET none"), "NOT_FOUND");
-        let grown = resident_bytes(server.pid()).saturating_sub(before);
-        assert!(grown < 128 * MIB, "grown by {} MiB", grown / MIB);
-    }
-    greedy.join().expect("it was closed");
-    for _ in 0..10 {
-        assert_eq!(slow.line_bytes().expect("it holds less").len(), MIB + 6);
-    }
-    // A client that stops sending and then reads gets the reason after a complete reply.
-    let mut late = server.raw();
-    // More than the buffers of the kernel (up to 36 MB) and of the server hold.
-    let set = [b"SET k ", &[b'y'; 1000][..], b"\nGET big\n"].concat();
-    late.send(&set.repeat(64_000));
-    until("the last line", || {
-        let line = late.line().expect("a reason");
-        let reply = line == "OK" || line.len() == MIB + 6 && line.starts_with("VALUE xxx");
-        assert!(reply || line.starts_with("ERROR QUORUM_TIMEOUT closed: "), "{line:.99}");
-        (!reply).then_some(())
-    });
-    assert_eq!(late.line(), None);
-    let log = server.terminate().stderr;
-    assert_eq!(log.matches("--client-output-max").count(), 2, "{log}");
 }
 
 #[test]
@@ -328,4 +196,140 @@ fn a_new_member_that_cannot_bind_its_address_names_its_id() {
     let exit = Server::try_start_without_listen(data.path(), &flags).err().expect("it is in use");
     let line = exit.error_line();
     assert!(line.contains("check that --id 1 ") && line.ends_with("with --listen"), "{line}");
+}
+
+mod slow {
+    use super::*;
+
+    /// Each writes everything before it reads the first reply, as the pipelines of most clients do.
+    #[test]
+    fn a_pipeline_that_is_read_late_gets_all_replies() {
+        const REQUESTS: u32 = 100_000;
+        let server = Server::start(&[]);
+        let value = vec![b'x'; 1000];
+        let mut resp = Vec::new();
+        let mut text = Vec::new();
+        let mut binary = PREFACE.to_vec();
+        for n in 0..REQUESTS {
+            let key = format!("k{}", n % 100);
+            resp.extend(encode(&[b"SET", key.as_bytes(), &value]));
+            resp.extend(encode(&[b"GET", key.as_bytes()]));
+            text.extend(format!("GET k{}\n", n % 100).as_bytes());
+            let head = RequestHead { id: n, ..RequestHead::default() };
+            encode_request(&mut binary, &head, &Request::Read(Read::Get(key.as_bytes())));
+        }
+        let mut client = server.raw();
+        client.send(&resp);
+        let reply = [b"+OK\r\n$1000\r\n", &value[..], b"\r\n"].concat();
+        for _ in 0..REQUESTS {
+            assert!(client.bytes(reply.len()) == reply);
+        }
+        let before = resident_bytes(server.pid());
+        let mut client = server.raw();
+        client.send(&text);
+        let reply = [b"VALUE ", &value[..]].concat();
+        for _ in 0..REQUESTS {
+            assert!(client.line_bytes().expect("all replies come") == reply);
+        }
+        let mut client = server.raw();
+        client.send(&binary);
+        // The requests are kept, and not the hundred megabytes of replies.
+        let grown = resident_bytes(server.pid()).saturating_sub(before);
+        assert!(grown < 64 * MIB, "grown by {} MiB", grown / MIB);
+        client.finish();
+        let replies = client.rest();
+        let mut rest = &replies[PREFACE.len()..];
+        for _ in 0..REQUESTS {
+            let (frame, length) = decode_response(rest).expect("sound").expect("all replies come");
+            assert!(matches!(frame.response, Response::Value { .. }));
+            rest = &rest[length..];
+        }
+    }
+
+    #[test]
+    fn a_hundred_thousand_keys_are_written_and_read_at_once() {
+        const KEYS: usize = 100_000;
+        let server = Server::start(&[]);
+        let keys: Vec<Vec<u8>> = (0..KEYS).map(|n| format!("user:{n}").into_bytes()).collect();
+        let mut client = server.raw();
+        let list = |name: &'static [u8], keys: &[Vec<u8>], value: Option<&'static [u8]>| {
+            let pairs = keys.iter().flat_map(|key| std::iter::once(&key[..]).chain(value));
+            encode(&std::iter::once(name).chain(pairs).collect::<Vec<_>>())
+        };
+        let mut ask = |request: Vec<u8>| {
+            client.send(&request);
+            client.line().expect("the connection stays open")
+        };
+        assert_eq!(ask(list(b"MSET", &keys, Some(b"v"))), "+OK\r");
+        assert_eq!(ask(encode(&[b"DBSIZE"])), ":100000\r");
+        assert_eq!(ask(list(b"EXISTS", &keys, None)), ":100000\r");
+        assert_eq!(ask(list(b"MGET", &keys, None)), "*100000\r");
+        assert!(client.bytes(KEYS * 7) == b"$1\r\nv\r\n".repeat(KEYS));
+        // Too many bytes are handled like too many keys, even within a pipeline.
+        let too_large = list(b"MSET", &keys, Some(&[b'x'; 1000]));
+        client.send(&[encode(&[b"PING"]), too_large, encode(&[b"STRLEN", b"user:7"])].concat());
+        assert_eq!(client.line().as_deref(), Some("+PONG\r"));
+        let reply = client.line().expect("a reason");
+        assert!(reply.starts_with("-ERR the request is over the limit of "), "{reply}");
+        assert_eq!(client.line().as_deref(), Some(":1\r"));
+    }
+
+    #[test]
+    fn a_piped_file_of_redis_commands_is_not_read_as_text() {
+        let server = Server::start(&[]);
+        let (port, mut text) = (server.address().rsplit_once(':').unwrap().1, server.text());
+        let many: String = (0..50_000).map(|n| format!("SET k{n} v EX 1000\n")).collect();
+        for file in ["SET session v EX 1000\r\nHSET h f 1\r\n", &(many + "SET session v EX 1000")] {
+            let output = pipe(port, file);
+            assert!(String::from_utf8_lossy(&output.stdout).contains("errors: 0"), "{output:?}");
+            assert_eq!(text.ask("GET session"), "VALUE v");
+            assert_eq!(text.ask("DELETE session"), "OK");
+        }
+        // A text client waits for its reply, or closes its side.
+        assert_eq!(server.text().ask("SET waits v EX 1000"), "OK");
+        let mut closes = server.raw();
+        closes.send(b"SET closes v NX\nGET closes\nGET waits\n");
+        closes.finish();
+        assert_eq!(closes.rest(), b"OK\nVALUE v NX\nVALUE v EX 1000\n");
+    }
+
+    /// One client sends forever and never reads, beside a well-behaved one.
+    #[test]
+    fn only_the_client_with_too_many_unread_replies_is_closed() {
+        let mut server = Server::start(&["--client-output-max", "16MiB"]);
+        let mut good = server.text();
+        assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
+        let mut slow = server.raw();
+        slow.send(&b"GET big\n".repeat(10));
+        let address = server.address().to_owned();
+        let greedy = std::thread::spawn(move || {
+            let mut greedy = Raw::connect(&address);
+            let requests = encode(&[b"GET", b"big"]).repeat(10_000);
+            while greedy.send_if_possible(&requests) {}
+        });
+        let before = resident_bytes(server.pid());
+        while !greedy.is_finished() {
+            assert_eq!(good.ask("GET none"), "NOT_FOUND");
+            let grown = resident_bytes(server.pid()).saturating_sub(before);
+            assert!(grown < 128 * MIB, "grown by {} MiB", grown / MIB);
+        }
+        greedy.join().expect("it was closed");
+        for _ in 0..10 {
+            assert_eq!(slow.line_bytes().expect("it holds less").len(), MIB + 6);
+        }
+        // A client that stops sending and then reads gets the reason after a complete reply.
+        let mut late = server.raw();
+        // More than the buffers of the kernel (up to 36 MB) and of the server hold.
+        let set = [b"SET k ", &[b'y'; 1000][..], b"\nGET big\n"].concat();
+        late.send(&set.repeat(64_000));
+        until("the last line", || {
+            let line = late.line().expect("a reason");
+            let reply = line == "OK" || line.len() == MIB + 6 && line.starts_with("VALUE xxx");
+            assert!(reply || line.starts_with("ERROR QUORUM_TIMEOUT closed: "), "{line:.99}");
+            (!reply).then_some(())
+        });
+        assert_eq!(late.line(), None);
+        let log = server.terminate().stderr;
+        assert_eq!(log.matches("--client-output-max").count(), 2, "{log}");
+    }
 }

@@ -191,57 +191,61 @@ fn sighup_reloads_the_secret() {
     assert_eq!(cluster.leader(), leader);
 }
 
-/// A resumed node must read its pending messages before it checks the election timeout.
-#[test]
-fn a_resumed_follower_starts_no_election() {
-    let mut cluster = Cluster::start_with(3, 0, &["--trace-peers"]);
-    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    cluster.wait_until_applied(&[follower]);
-    let term = cluster.node(leader).status("term");
-    for round in 0..3 {
-        cluster.pause(follower);
-        // Twice the longest time that a follower waits for its leader.
-        let end = Instant::now() + Duration::from_millis(1200);
-        let mut client = cluster.text(leader);
-        until("the pause is over", || {
-            assert_eq!(client.ask(&format!("SET k {round}")), "OK");
-            (Instant::now() > end).then_some(())
-        });
-        cluster.resume(follower);
-        cluster.wait_until_applied(&[follower]);
-    }
-    assert_eq!(cluster.node(leader).status("term"), term);
-    let trace = cluster.terminate(follower).stderr;
-    let own = format!(" {follower}->");
-    let mut printed = trace.lines().filter(|line| line.contains(&own));
-    printed.find(|line| line.contains(" ACK ")).expect("it has followed");
-    assert_eq!(printed.find(|line| line.contains("PRE_VOTE_REQUEST")), None);
-}
+mod slow {
+    use super::*;
 
-/// Large values must not delay heartbeats.
-#[test]
-fn large_values_in_flight_cause_no_election() {
-    const CONNECTIONS: usize = 10;
-    const VALUES: usize = 6;
-    let cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "60000"]);
-    let leader = cluster.leader();
-    let term = cluster.node(leader).status("term");
-    let value = vec![b'x'; 1_000_000];
-    std::thread::scope(|scope| {
-        for connection in 0..CONNECTIONS {
-            let (mut client, value) = (cluster.node(leader).raw(), &value);
-            scope.spawn(move || {
-                for at in 0..VALUES {
-                    client.send(format!("SET k{connection}.{at} ").as_bytes());
-                    client.send(value);
-                    client.send(b"\n");
-                }
-                for _ in 0..VALUES {
-                    assert_eq!(client.line().as_deref(), Some("OK"));
-                }
+    /// A resumed node must read its pending messages before it checks the election timeout.
+    #[test]
+    fn a_resumed_follower_starts_no_election() {
+        let mut cluster = Cluster::start_with(3, 0, &["--trace-peers"]);
+        let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+        cluster.wait_until_applied(&[follower]);
+        let term = cluster.node(leader).status("term");
+        for round in 0..3 {
+            cluster.pause(follower);
+            // Twice the longest time that a follower waits for its leader.
+            let end = Instant::now() + Duration::from_millis(1200);
+            let mut client = cluster.text(leader);
+            until("the pause is over", || {
+                assert_eq!(client.ask(&format!("SET k {round}")), "OK");
+                (Instant::now() > end).then_some(())
             });
+            cluster.resume(follower);
+            cluster.wait_until_applied(&[follower]);
         }
-    });
-    cluster.wait_until_applied(&[1, 2, 3]);
-    assert_eq!((cluster.leader(), cluster.node(leader).status("term")), (leader, term));
+        assert_eq!(cluster.node(leader).status("term"), term);
+        let trace = cluster.terminate(follower).stderr;
+        let own = format!(" {follower}->");
+        let mut printed = trace.lines().filter(|line| line.contains(&own));
+        printed.find(|line| line.contains(" ACK ")).expect("it has followed");
+        assert_eq!(printed.find(|line| line.contains("PRE_VOTE_REQUEST")), None);
+    }
+
+    /// Large values must not delay heartbeats.
+    #[test]
+    fn large_values_in_flight_cause_no_election() {
+        const CONNECTIONS: usize = 10;
+        const VALUES: usize = 6;
+        let cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "60000"]);
+        let leader = cluster.leader();
+        let term = cluster.node(leader).status("term");
+        let value = vec![b'x'; 1_000_000];
+        std::thread::scope(|scope| {
+            for connection in 0..CONNECTIONS {
+                let (mut client, value) = (cluster.node(leader).raw(), &value);
+                scope.spawn(move || {
+                    for at in 0..VALUES {
+                        client.send(format!("SET k{connection}.{at} ").as_bytes());
+                        client.send(value);
+                        client.send(b"\n");
+                    }
+                    for _ in 0..VALUES {
+                        assert_eq!(client.line().as_deref(), Some("OK"));
+                    }
+                });
+            }
+        });
+        cluster.wait_until_applied(&[1, 2, 3]);
+        assert_eq!((cluster.leader(), cluster.node(leader).status("term")), (leader, term));
+    }
 }

@@ -10,35 +10,6 @@ use crate::support::resources::resident_bytes;
 use crate::support::server::Server;
 
 #[test]
-fn garbage_affects_neither_the_server_nor_other_clients() {
-    let server = Server::start(&[]);
-    let mut good = server.text();
-    assert_eq!(good.ask("SET k v"), "OK");
-    let before = resident_bytes(server.pid());
-    let mut rng = StdRng::seed_from_u64(2);
-    let starts: [&[u8]; 8] =
-        [b"", &PREFACE, b"*", b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$", b"SET x ", b"\xff", b"\0", b"\n"];
-    for round in 0..400 {
-        let mut bytes = starts[round % starts.len()].to_vec();
-        let mut garbage = vec![0; rng.random_range(0..8192)];
-        rng.fill_bytes(&mut garbage);
-        if round % 3 == 0 {
-            garbage
-                .iter_mut()
-                .for_each(|byte| *byte = b"\r\n*$ 0159GETSx3"[usize::from(*byte) % 15]);
-        }
-        bytes.extend(garbage);
-        let mut bad = server.raw();
-        bad.send_if_possible(&bytes);
-        bad.finish();
-        bad.rest();
-        assert_eq!(good.ask("PING"), "PONG");
-    }
-    assert!(resident_bytes(server.pid()) < before + SLACK_BYTES);
-    wait_for_clients(&server, 1);
-}
-
-#[test]
 fn http_is_closed_at_once_in_text_and_in_resp() {
     let server = Server::start(&[]);
     for start in ["", "PING\r\n", "*1\r\n$4\r\nPING\r\n"] {
@@ -159,4 +130,45 @@ fn declared_lengths_allocate_no_memory() {
     assert_serves(&server);
     let grown = resident_bytes(server.pid()).saturating_sub(before);
     assert!(grown < SLACK_BYTES, "{} KiB a liar", grown / liars.len() / 1024);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn garbage_affects_neither_the_server_nor_other_clients() {
+        let server = Server::start(&[]);
+        let mut good = server.text();
+        assert_eq!(good.ask("SET k v"), "OK");
+        let before = resident_bytes(server.pid());
+        let mut rng = StdRng::seed_from_u64(2);
+        let starts: [&[u8]; 8] = [
+            b"",
+            &PREFACE,
+            b"*",
+            b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$",
+            b"SET x ",
+            b"\xff",
+            b"\0",
+            b"\n",
+        ];
+        for round in 0..400 {
+            let mut bytes = starts[round % starts.len()].to_vec();
+            let mut garbage = vec![0; rng.random_range(0..8192)];
+            rng.fill_bytes(&mut garbage);
+            if round % 3 == 0 {
+                garbage
+                    .iter_mut()
+                    .for_each(|byte| *byte = b"\r\n*$ 0159GETSx3"[usize::from(*byte) % 15]);
+            }
+            bytes.extend(garbage);
+            let mut bad = server.raw();
+            bad.send_if_possible(&bytes);
+            bad.finish();
+            bad.rest();
+            assert_eq!(good.ask("PING"), "PONG");
+        }
+        assert!(resident_bytes(server.pid()) < before + SLACK_BYTES);
+        wait_for_clients(&server, 1);
+    }
 }

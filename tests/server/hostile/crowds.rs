@@ -140,76 +140,80 @@ fn idle_clients_use_no_cpu() {
     assert_idle(&server, &mut quiet);
 }
 
-#[test]
-fn a_flooding_client_does_not_starve_another() {
-    const COMMANDS: usize = 1_000_000;
-    let server = Server::start(&[]);
-    let mut other = server.text();
-    assert_eq!(other.ask("SET k v"), "OK");
-    let before = resident_bytes_max(server.pid());
-    let stream = TcpStream::connect(server.address()).expect("the server accepts connections");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
-    let (mut sending, mut receiving) = (&stream, &stream);
-    let mut asked = 0;
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            let some: Vec<u8> = b"GET k\nSET flood 1\n".repeat(500);
-            for _ in 0..COMMANDS / 1000 {
-                sending.write_all(&some).expect("the server reads");
-            }
-        });
-        let flood = scope.spawn(move || {
-            let mut left = COMMANDS / 2 * "VALUE v\nOK\n".len();
-            let mut buffer = vec![0; 1 << 16];
-            while left > 0 {
-                let count = receiving.read(&mut buffer).expect("the server answers");
-                assert!(count > 0, "the server gives up");
-                left -= count;
-            }
-        });
-        while !flood.is_finished() {
-            assert_eq!(other.ask("SET k v"), "OK");
-            assert_eq!(other.ask("GET k"), "VALUE v");
-            asked += 1;
-        }
-    });
-    // The client is served in each of the flood's many turns.
-    assert!(asked >= 20, "served {asked} times during the flood");
-    assert!(resident_bytes_max(server.pid()) < before + 2 * SLACK_BYTES + 64 * MIB);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn resets_during_replies_leak_nothing() {
-    let server = Server::start(&[]);
-    let mut good = server.text();
-    assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
-    assert_eq!(good.ask("SET own v"), "OK");
-    let requests: [Vec<u8>; 4] = [
-        b"GET big\n".repeat(20),
-        [PREFACE.to_vec(), set(1, "k", b"v"), get(2, "big").repeat(20)].concat(),
-        b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$3\r\nGET\r\n$3\r\nbig\r\n".to_vec(),
-        b"SET k v\nGET k\nQUIT\n".to_vec(),
-    ];
-    let sockets = open_sockets(server.pid());
-    let before = resident_bytes(server.pid());
-    for round in 0..400 {
-        let mut stream = TcpStream::connect(server.address()).expect("it accepts connections");
-        let reset = Some(Duration::ZERO);
-        socket2::SockRef::from(&stream).set_linger(reset).expect("an option can be set");
-        stream.write_all(&requests[round % requests.len()]).expect("the server reads");
-        if round % 3 > 0 {
-            stream.read_exact(&mut [0; 2]).expect("the server answers");
+    #[test]
+    fn a_flooding_client_does_not_starve_another() {
+        const COMMANDS: usize = 1_000_000;
+        let server = Server::start(&[]);
+        let mut other = server.text();
+        assert_eq!(other.ask("SET k v"), "OK");
+        let before = resident_bytes_max(server.pid());
+        let stream = TcpStream::connect(server.address()).expect("the server accepts connections");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+        let (mut sending, mut receiving) = (&stream, &stream);
+        let mut asked = 0;
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                let some: Vec<u8> = b"GET k\nSET flood 1\n".repeat(500);
+                for _ in 0..COMMANDS / 1000 {
+                    sending.write_all(&some).expect("the server reads");
+                }
+            });
+            let flood = scope.spawn(move || {
+                let mut left = COMMANDS / 2 * "VALUE v\nOK\n".len();
+                let mut buffer = vec![0; 1 << 16];
+                while left > 0 {
+                    let count = receiving.read(&mut buffer).expect("the server answers");
+                    assert!(count > 0, "the server gives up");
+                    left -= count;
+                }
+            });
+            while !flood.is_finished() {
+                assert_eq!(other.ask("SET k v"), "OK");
+                assert_eq!(other.ask("GET k"), "VALUE v");
+                asked += 1;
+            }
+        });
+        // The client is served in each of the flood's many turns.
+        assert!(asked >= 20, "served {asked} times during the flood");
+        assert!(resident_bytes_max(server.pid()) < before + 2 * SLACK_BYTES + 64 * MIB);
+    }
+
+    #[test]
+    fn resets_during_replies_leak_nothing() {
+        let server = Server::start(&[]);
+        let mut good = server.text();
+        assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
+        assert_eq!(good.ask("SET own v"), "OK");
+        let requests: [Vec<u8>; 4] = [
+            b"GET big\n".repeat(20),
+            [PREFACE.to_vec(), set(1, "k", b"v"), get(2, "big").repeat(20)].concat(),
+            b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$3\r\nGET\r\n$3\r\nbig\r\n".to_vec(),
+            b"SET k v\nGET k\nQUIT\n".to_vec(),
+        ];
+        let sockets = open_sockets(server.pid());
+        let before = resident_bytes(server.pid());
+        for round in 0..400 {
+            let mut stream = TcpStream::connect(server.address()).expect("it accepts connections");
+            let reset = Some(Duration::ZERO);
+            socket2::SockRef::from(&stream).set_linger(reset).expect("an option can be set");
+            stream.write_all(&requests[round % requests.len()]).expect("the server reads");
+            if round % 3 > 0 {
+                stream.read_exact(&mut [0; 2]).expect("the server answers");
+            }
+            drop(stream);
+            assert_eq!(good.ask("GET own"), "VALUE v");
         }
-        drop(stream);
-        assert_eq!(good.ask("GET own"), "VALUE v");
+        wait_for_clients(&server, 1);
+        let deadline = deadline();
+        while open_sockets(server.pid()) > sockets {
+            assert!(Instant::now() < deadline, "descriptors leak");
+        }
+        // A background thread returns freed memory to the kernel once the node is idle.
+        until("the replies are freed", || {
+            (resident_bytes(server.pid()) < before + 2 * SLACK_BYTES).then_some(())
+        });
     }
-    wait_for_clients(&server, 1);
-    let deadline = deadline();
-    while open_sockets(server.pid()) > sockets {
-        assert!(Instant::now() < deadline, "descriptors leak");
-    }
-    // A background thread returns freed memory to the kernel once the node is idle.
-    until("the replies are freed", || {
-        (resident_bytes(server.pid()) < before + 2 * SLACK_BYTES).then_some(())
-    });
 }

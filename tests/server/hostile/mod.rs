@@ -4,7 +4,7 @@
 mod bytes;
 mod commands;
 mod crowds;
-mod slow;
+mod readers;
 mod watchers;
 
 use std::thread;

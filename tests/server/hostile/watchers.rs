@@ -39,102 +39,6 @@ fn value(watcher: &mut Text) -> Option<usize> {
     }
 }
 
-#[test]
-fn a_slow_watcher_costs_no_memory_and_receives_all_retained_changes() {
-    let server = Server::start(&[]);
-    // From now on the history and the log take no more memory.
-    const FIRST: usize = 2500;
-    fill(&server, 0, FIRST);
-    const WATCHERS: usize = 50;
-    let mut watchers: Vec<Text> = (0..WATCHERS).map(|_| server.text()).collect();
-    watchers.iter_mut().for_each(|watcher| assert!(watcher.ask("WATCH").starts_with("WATCHING")));
-    let before = resident_bytes_max(server.pid());
-    // 30 MB: more than the sockets hold, and as much as the history does.
-    const KEPT: usize = FIRST + 1500;
-    fill(&server, FIRST, KEPT - FIRST);
-    assert_serves(&server);
-    let grown = resident_bytes_max(server.pid()) - before;
-    assert!(grown < SLACK_BYTES + WATCHERS * MIB, "{grown} bytes for {WATCHERS} watchers");
-    for mut watcher in watchers.drain(..2) {
-        for n in FIRST..KEPT {
-            assert_eq!(value(&mut watcher), Some(n));
-        }
-    }
-    // Watchers that fall behind the history get an error after a correct prefix.
-    const LAST: usize = KEPT + 5000;
-    fill(&server, KEPT, LAST - KEPT);
-    for mut watcher in watchers.drain(..5) {
-        let mut expected = FIRST;
-        while let Some(n) = value(&mut watcher) {
-            assert_eq!(n, expected);
-            expected += 1;
-        }
-        assert!(expected < LAST, "all was kept");
-        assert_eq!(watcher.raw().rest(), b"");
-    }
-}
-
-#[test]
-fn many_watchers_receive_a_change_without_blocking_other_clients() {
-    allow_many_files();
-    let server = Server::start(&[]);
-    let mut crowd: Vec<Text> = (0..3000).map(|_| server.text()).collect();
-    for watcher in &mut crowd {
-        watcher.send("WATCH k");
-    }
-    for watcher in &mut crowd {
-        assert!(watcher.reply().starts_with("WATCHING "));
-    }
-    let mut writer = server.text();
-    for n in 0..5 {
-        assert_eq!(writer.ask(&format!("SET k {n}")), "OK");
-    }
-    for watcher in &mut crowd {
-        (0..5).for_each(|n| assert_eq!(value(watcher), Some(n)));
-    }
-    // All watchers disconnect at once, some in the middle of an event.
-    writer.ask("SET k 5");
-    drop(crowd);
-    assert_eq!(writer.ask("SET k 6"), "OK");
-    assert_serves(&server);
-}
-
-#[test]
-fn watches_beyond_the_limits_are_refused() {
-    let server = Server::start(&[]);
-    let watch = |id, prefix: &[u8]| {
-        let watch = Watch { database: 0, prefix, is_whole_key: false, from: None };
-        frame(id, &Request::Watch(watch))
-    };
-    let mut greedy = std::net::TcpStream::connect(server.address()).unwrap();
-    let mut requests = PREFACE.to_vec();
-    for n in 0..=WATCHES_PER_CONNECTION_MAX {
-        requests.extend(watch(u32::try_from(n).unwrap(), format!("p{n}").as_bytes()));
-    }
-    greedy.write_all(&requests).unwrap();
-    let refusal = refusal(&mut greedy);
-    assert!(refusal.starts_with("BadRequest this connection has"), "{refusal}");
-    // The total length of the prefixes is limited too.
-    let mut large = std::net::TcpStream::connect(server.address()).unwrap();
-    large.write_all(&PREFACE).unwrap();
-    for n in 0..600 {
-        let mut prefix = vec![b'x'; 60_000];
-        prefix.extend(format!("{n}").as_bytes());
-        large.write_all(&watch(n, &prefix)).unwrap();
-    }
-    let refusal = self::refusal(&mut large);
-    assert!(refusal.starts_with("Busy the watches on this node have reached"), "{refusal}");
-    // The watches barely slow writers, and release all their resources.
-    let began = Instant::now();
-    fill(&server, 0, 1000);
-    println!("1000 SETs beside {WATCHES_PER_CONNECTION_MAX} watches took {:?}", began.elapsed());
-    drop((greedy, large));
-    let mut modest = server.text();
-    crate::support::until("there is room again", || {
-        modest.ask("WATCH k").starts_with("WATCHING ").then_some(())
-    });
-}
-
 /// Returns the first error that a client receives.
 fn refusal(client: &mut std::net::TcpStream) -> String {
     let mut input = Vec::new();
@@ -150,5 +54,110 @@ fn refusal(client: &mut std::net::TcpStream) -> String {
                 return format!("{code:?} {message}");
             }
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_slow_watcher_costs_no_memory_and_receives_all_retained_changes() {
+        let server = Server::start(&[]);
+        // From now on the history and the log take no more memory.
+        const FIRST: usize = 2500;
+        fill(&server, 0, FIRST);
+        const WATCHERS: usize = 50;
+        let mut watchers: Vec<Text> = (0..WATCHERS).map(|_| server.text()).collect();
+        watchers
+            .iter_mut()
+            .for_each(|watcher| assert!(watcher.ask("WATCH").starts_with("WATCHING")));
+        let before = resident_bytes_max(server.pid());
+        // 30 MB: more than the sockets hold, and as much as the history does.
+        const KEPT: usize = FIRST + 1500;
+        fill(&server, FIRST, KEPT - FIRST);
+        assert_serves(&server);
+        let grown = resident_bytes_max(server.pid()) - before;
+        assert!(grown < SLACK_BYTES + WATCHERS * MIB, "{grown} bytes for {WATCHERS} watchers");
+        for mut watcher in watchers.drain(..2) {
+            for n in FIRST..KEPT {
+                assert_eq!(value(&mut watcher), Some(n));
+            }
+        }
+        // Watchers that fall behind the history get an error after a correct prefix.
+        const LAST: usize = KEPT + 5000;
+        fill(&server, KEPT, LAST - KEPT);
+        for mut watcher in watchers.drain(..5) {
+            let mut expected = FIRST;
+            while let Some(n) = value(&mut watcher) {
+                assert_eq!(n, expected);
+                expected += 1;
+            }
+            assert!(expected < LAST, "all was kept");
+            assert_eq!(watcher.raw().rest(), b"");
+        }
+    }
+
+    #[test]
+    fn many_watchers_receive_a_change_without_blocking_other_clients() {
+        allow_many_files();
+        let server = Server::start(&[]);
+        let mut crowd: Vec<Text> = (0..3000).map(|_| server.text()).collect();
+        for watcher in &mut crowd {
+            watcher.send("WATCH k");
+        }
+        for watcher in &mut crowd {
+            assert!(watcher.reply().starts_with("WATCHING "));
+        }
+        let mut writer = server.text();
+        for n in 0..5 {
+            assert_eq!(writer.ask(&format!("SET k {n}")), "OK");
+        }
+        for watcher in &mut crowd {
+            (0..5).for_each(|n| assert_eq!(value(watcher), Some(n)));
+        }
+        // All watchers disconnect at once, some in the middle of an event.
+        writer.ask("SET k 5");
+        drop(crowd);
+        assert_eq!(writer.ask("SET k 6"), "OK");
+        assert_serves(&server);
+    }
+
+    #[test]
+    fn watches_beyond_the_limits_are_refused() {
+        let server = Server::start(&[]);
+        let watch = |id, prefix: &[u8]| {
+            let watch = Watch { database: 0, prefix, is_whole_key: false, from: None };
+            frame(id, &Request::Watch(watch))
+        };
+        let mut greedy = std::net::TcpStream::connect(server.address()).unwrap();
+        let mut requests = PREFACE.to_vec();
+        for n in 0..=WATCHES_PER_CONNECTION_MAX {
+            requests.extend(watch(u32::try_from(n).unwrap(), format!("p{n}").as_bytes()));
+        }
+        greedy.write_all(&requests).unwrap();
+        let refusal = refusal(&mut greedy);
+        assert!(refusal.starts_with("BadRequest this connection has"), "{refusal}");
+        // The total length of the prefixes is limited too.
+        let mut large = std::net::TcpStream::connect(server.address()).unwrap();
+        large.write_all(&PREFACE).unwrap();
+        for n in 0..600 {
+            let mut prefix = vec![b'x'; 60_000];
+            prefix.extend(format!("{n}").as_bytes());
+            large.write_all(&watch(n, &prefix)).unwrap();
+        }
+        let refusal = self::refusal(&mut large);
+        assert!(refusal.starts_with("Busy the watches on this node have reached"), "{refusal}");
+        // The watches barely slow writers, and release all their resources.
+        let began = Instant::now();
+        fill(&server, 0, 1000);
+        println!(
+            "1000 SETs beside {WATCHES_PER_CONNECTION_MAX} watches took {:?}",
+            began.elapsed()
+        );
+        drop((greedy, large));
+        let mut modest = server.text();
+        crate::support::until("there is room again", || {
+            modest.ask("WATCH k").starts_with("WATCHING ").then_some(())
+        });
     }
 }

@@ -23,37 +23,6 @@ fn promtool(arguments: &[&str], input: &str) {
 }
 
 #[test]
-fn promtool_accepts_the_metrics() {
-    let (server, http) = start(&["--memory-max", "1gb"]);
-    assert_eq!(server.text().ask("SET a b"), "OK");
-    promtool(&["check", "metrics"], &get(&http, "/metrics").body);
-}
-
-#[test]
-fn each_index_has_its_own_series_and_info_line() {
-    let (server, http) = start(&[]);
-    let mut client = Resp::connect(server.address());
-    client.ask(&["HSET", "good", "n", "1"]);
-    client.ask(&["HSET", "bad", "n", "text"]);
-    let long = ["a", "b"].map(|end| "x".repeat(1000) + end);
-    for name in ["idx:a", "\"\\\n,é", "%22%5C%0A%2C%C3%A9", &long[0], &long[1]] {
-        client.ask(&["FT.CREATE", name, "SCHEMA", "n", "NUMERIC"]);
-        client.ask(&["FT.SEARCH", name, "*"]);
-    }
-    let info = client.ask(&["INFO", "search"]).concat();
-    assert!(info.contains("search_number_of_indexes:5"), "{info}");
-    assert_eq!(info.matches("progress=1,pending=0,failures=1,paused=0").count(), 5, "{info}");
-    let labels =
-        BTreeSet::from_iter(info.split("name=").skip(1).flat_map(|it| it.split(',').next()));
-    assert!(labels.len() == 5 && labels.contains("idx:a") && info.len() < 1000, "{info}");
-    for label in labels {
-        let name = format!("kvorum_search_documents{{index=\"{label}\"}}");
-        until(&name, || metric(&http, &name).filter(|it| *it == 1.0));
-    }
-    promtool(&["check", "metrics"], &get(&http, "/metrics").body);
-}
-
-#[test]
 fn requests_are_counted_by_kind() {
     let (server, http) = start(&[]);
     let mut resp = redis::Client::open(format!("redis://{}", server.address()))
@@ -97,46 +66,6 @@ fn refusals_are_counted_by_reason() {
     assert_eq!(metric(&http, name), Some(1.0));
 }
 
-/// This includes input that fails to parse.
-#[test]
-fn invalid_and_forbidden_requests_are_counted_in_each_protocol() {
-    let (server, http) = start(&[]);
-    let refused = |reason: &str| {
-        metric(&http, &format!("kvorum_requests_refused_total{{reason=\"{reason}\"}}")).unwrap()
-    };
-    let grown = |by: [f64; 4]| {
-        until(&format!("{by:?} are counted"), || {
-            let reasons = ["unknown_command", "bad_request", "denied", "login_required"];
-            (reasons.map(refused) == by).then_some(())
-        });
-    };
-    let (mut text, mut resp) = (server.text(), Resp::connect(server.address()));
-    for line in ["NOSUCH", "GET", "HELP"] {
-        text.ask(line);
-    }
-    grown([1.0, 1.0, 0.0, 0.0]);
-    for words in [&["NOSUCH"][..], &["CONFIG", "NOSUCH"], &["GET"], &["AUTH", "ada", "wrong"]] {
-        resp.ask(words);
-    }
-    grown([3.0, 2.0, 1.0, 0.0]);
-    resp.ask(&["ACL", "SETUSER", "ada", "on", ">secret", "~a", "+get", "+ping"]);
-    resp.ask(&["AUTH", "ada", "secret"]);
-    resp.ask(&["GET", "b"]);
-    grown([3.0, 2.0, 2.0, 0.0]);
-    let mut admin = Resp::connect(server.address());
-    admin.ask(&["ACL", "SETUSER", "root", "on", ">secret", "~*", "&*", "+@all"]);
-    admin.ask(&["AUTH", "root", "secret"]);
-    admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
-    assert_eq!(admin.next(), "+OK ");
-    let mut anonymous = Resp::connect(server.address());
-    anonymous.send(&["GET", "a"]);
-    assert!(anonymous.next().starts_with("-NOAUTH "));
-    let mut binary = server.binary();
-    let read = Request::Read(Read::Get(b"a"));
-    binary.call(RequestHead::default(), &read, deadline()).expect("an answer");
-    grown([3.0, 2.0, 2.0, 2.0]);
-}
-
 #[test]
 fn the_certificate_expiry_time_is_exported() {
     let certificates = Certificates::new();
@@ -169,4 +98,83 @@ fn relaxed_guarantees_are_reported() {
     assert_eq!(metric(&http, "kvorum_relaxed{promise=\"fsync\"}"), Some(1.0));
     assert_eq!(metric(&http, "kvorum_relaxed{promise=\"w\"}"), Some(0.0));
     assert!(get(&http, "/status.json").body.contains("Start without --fsync"));
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn promtool_accepts_the_metrics() {
+        let (server, http) = start(&["--memory-max", "1gb"]);
+        assert_eq!(server.text().ask("SET a b"), "OK");
+        promtool(&["check", "metrics"], &get(&http, "/metrics").body);
+    }
+
+    #[test]
+    fn each_index_has_its_own_series_and_info_line() {
+        let (server, http) = start(&[]);
+        let mut client = Resp::connect(server.address());
+        client.ask(&["HSET", "good", "n", "1"]);
+        client.ask(&["HSET", "bad", "n", "text"]);
+        let long = ["a", "b"].map(|end| "x".repeat(1000) + end);
+        for name in ["idx:a", "\"\\\n,é", "%22%5C%0A%2C%C3%A9", &long[0], &long[1]] {
+            client.ask(&["FT.CREATE", name, "SCHEMA", "n", "NUMERIC"]);
+            client.ask(&["FT.SEARCH", name, "*"]);
+        }
+        let info = client.ask(&["INFO", "search"]).concat();
+        assert!(info.contains("search_number_of_indexes:5"), "{info}");
+        assert_eq!(info.matches("progress=1,pending=0,failures=1,paused=0").count(), 5, "{info}");
+        let labels =
+            BTreeSet::from_iter(info.split("name=").skip(1).flat_map(|it| it.split(',').next()));
+        assert!(labels.len() == 5 && labels.contains("idx:a") && info.len() < 1000, "{info}");
+        for label in labels {
+            let name = format!("kvorum_search_documents{{index=\"{label}\"}}");
+            until(&name, || metric(&http, &name).filter(|it| *it == 1.0));
+        }
+        promtool(&["check", "metrics"], &get(&http, "/metrics").body);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// This includes input that fails to parse.
+    #[test]
+    fn invalid_and_forbidden_requests_are_counted_in_each_protocol() {
+        let (server, http) = start(&[]);
+        let refused = |reason: &str| {
+            metric(&http, &format!("kvorum_requests_refused_total{{reason=\"{reason}\"}}")).unwrap()
+        };
+        let grown = |by: [f64; 4]| {
+            until(&format!("{by:?} are counted"), || {
+                let reasons = ["unknown_command", "bad_request", "denied", "login_required"];
+                (reasons.map(refused) == by).then_some(())
+            });
+        };
+        let (mut text, mut resp) = (server.text(), Resp::connect(server.address()));
+        for line in ["NOSUCH", "GET", "HELP"] {
+            text.ask(line);
+        }
+        grown([1.0, 1.0, 0.0, 0.0]);
+        for words in [&["NOSUCH"][..], &["CONFIG", "NOSUCH"], &["GET"], &["AUTH", "ada", "wrong"]] {
+            resp.ask(words);
+        }
+        grown([3.0, 2.0, 1.0, 0.0]);
+        resp.ask(&["ACL", "SETUSER", "ada", "on", ">secret", "~a", "+get", "+ping"]);
+        resp.ask(&["AUTH", "ada", "secret"]);
+        resp.ask(&["GET", "b"]);
+        grown([3.0, 2.0, 2.0, 0.0]);
+        let mut admin = Resp::connect(server.address());
+        admin.ask(&["ACL", "SETUSER", "root", "on", ">secret", "~*", "&*", "+@all"]);
+        admin.ask(&["AUTH", "root", "secret"]);
+        admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
+        assert_eq!(admin.next(), "+OK ");
+        let mut anonymous = Resp::connect(server.address());
+        anonymous.send(&["GET", "a"]);
+        assert!(anonymous.next().starts_with("-NOAUTH "));
+        let mut binary = server.binary();
+        let read = Request::Read(Read::Get(b"a"));
+        binary.call(RequestHead::default(), &read, deadline()).expect("an answer");
+        grown([3.0, 2.0, 2.0, 2.0]);
+    }
 }

@@ -10,54 +10,6 @@ use crate::support::until;
 const MESSAGES: usize = 1200;
 const MESSAGE_BYTES: usize = 50_000;
 
-#[test]
-fn only_the_subscriber_that_does_not_read_is_closed() {
-    let server = Server::start(&[]);
-    let (mut deaf, mut listener) =
-        (Resp::connect(server.address()), Resp::connect(server.address()));
-    let mut publisher = Resp::connect(server.address());
-    deaf.ask(&["SUBSCRIBE", "news"]);
-    listener.ask(&["SUBSCRIBE", "news"]);
-    let reader = thread::spawn(move || {
-        (0..MESSAGES)
-            .all(|number| listener.next().ends_with(&format!("{number:0>MESSAGE_BYTES$} ")))
-    });
-    for number in 0..MESSAGES {
-        let message = format!("{number:0>MESSAGE_BYTES$}");
-        publisher.send(&["PUBLISH", "news", &message]);
-        assert!(publisher.next().starts_with(':'));
-    }
-    assert!(reader.join().unwrap(), "every message comes, in order");
-    until("it is gone", || {
-        (publisher.ask(&["PUBSUB", "NUMSUB", "news"]) == ["*2 $4 news :0 "]).then_some(())
-    });
-    let mut received = 0;
-    while deaf.try_next().is_some() {
-        received += 1;
-    }
-    assert!(received < MESSAGES, "{received} messages");
-}
-
-/// Delivery does not depend on the size of the watch history.
-#[test]
-fn a_burst_of_messages_is_delivered_completely() {
-    const MANY: usize = 20_000;
-    let server = Server::start(&["--history-bytes", "1"]);
-    let mut listener = Resp::connect(server.address());
-    listener.ask(&["SUBSCRIBE", "all"]);
-    let publishers: Vec<_> = (0..4)
-        .map(|_| {
-            let mut publisher = Resp::connect(server.address());
-            thread::spawn(move || {
-                (0..MANY / 4).for_each(|_| publisher.send(&["PUBLISH", "all", "x"]));
-                assert!((0..MANY / 4).all(|_| publisher.next() == ":1 "));
-            })
-        })
-        .collect();
-    assert!((0..MANY).all(|_| listener.next() == "*3 $7 message $3 all $1 x "));
-    publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
-}
-
 /// The client may close its connection much later.
 #[test]
 fn no_message_is_delivered_after_quit() {
@@ -95,5 +47,57 @@ fn every_subscriber_receives_a_message() {
         assert_eq!(listener.next(), "*3 $7 message $3 all $2 hi ");
         let own = if number == 77 { vec!["*3 $7 message $5 own77 $3 you "] } else { Vec::new() };
         assert_eq!(listener.received(), own);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn only_the_subscriber_that_does_not_read_is_closed() {
+        let server = Server::start(&[]);
+        let (mut deaf, mut listener) =
+            (Resp::connect(server.address()), Resp::connect(server.address()));
+        let mut publisher = Resp::connect(server.address());
+        deaf.ask(&["SUBSCRIBE", "news"]);
+        listener.ask(&["SUBSCRIBE", "news"]);
+        let reader = thread::spawn(move || {
+            (0..MESSAGES)
+                .all(|number| listener.next().ends_with(&format!("{number:0>MESSAGE_BYTES$} ")))
+        });
+        for number in 0..MESSAGES {
+            let message = format!("{number:0>MESSAGE_BYTES$}");
+            publisher.send(&["PUBLISH", "news", &message]);
+            assert!(publisher.next().starts_with(':'));
+        }
+        assert!(reader.join().unwrap(), "every message comes, in order");
+        until("it is gone", || {
+            (publisher.ask(&["PUBSUB", "NUMSUB", "news"]) == ["*2 $4 news :0 "]).then_some(())
+        });
+        let mut received = 0;
+        while deaf.try_next().is_some() {
+            received += 1;
+        }
+        assert!(received < MESSAGES, "{received} messages");
+    }
+
+    /// Delivery does not depend on the size of the watch history.
+    #[test]
+    fn a_burst_of_messages_is_delivered_completely() {
+        const MANY: usize = 20_000;
+        let server = Server::start(&["--history-bytes", "1"]);
+        let mut listener = Resp::connect(server.address());
+        listener.ask(&["SUBSCRIBE", "all"]);
+        let publishers: Vec<_> = (0..4)
+            .map(|_| {
+                let mut publisher = Resp::connect(server.address());
+                thread::spawn(move || {
+                    (0..MANY / 4).for_each(|_| publisher.send(&["PUBLISH", "all", "x"]));
+                    assert!((0..MANY / 4).all(|_| publisher.next() == ":1 "));
+                })
+            })
+            .collect();
+        assert!((0..MANY).all(|_| listener.next() == "*3 $7 message $3 all $1 x "));
+        publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
     }
 }

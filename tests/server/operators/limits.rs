@@ -56,31 +56,6 @@ fn connections_are_limited_per_address() {
     });
 }
 
-#[test]
-fn connections_are_limited_per_user() {
-    let server = start(&["--connections-per-user-max", "2"]);
-    let mut one = log_in(&server, "ada").unwrap();
-    let mut other = log_in(&server, "ada").unwrap();
-    assert_eq!(one.ask(&["AUTH", "ada", "secret"]), ["+OK "], "it is there already");
-    let is_full =
-        || log_in(&server, "ada").is_err_and(|error| error.contains("max number of clien"));
-    assert!(is_full());
-    let mut text = server.text();
-    let refused = text.ask("AUTH ada secret");
-    assert!(refused.starts_with("ERROR BUSY too many connections of this user"), "{refused}");
-    assert_eq!(text.ask("PING"), "PONG", "it is whose it was, and those are not counted");
-    assert_eq!(text.ask("AUTH bob secret"), "OK");
-    // The connections still count after a change of permissions.
-    assert_eq!(one.ask(&["ACL", "SETUSER", "ada", "-flushall"]), ["+OK "]);
-    assert!(is_full());
-    assert!(one.ask(&["INFO", "stats"])[0].contains("rejected_connections:3\r\n"));
-    assert_eq!(other.ask(&["RESET"]), ["+RESET "]);
-    let _third = log_in(&server, "ada").unwrap();
-    assert!(is_full());
-    drop(one);
-    until("there is a place again", || log_in(&server, "ada").ok());
-}
-
 /// Excess requests are delayed, and not refused.
 #[test]
 fn the_request_rate_is_limited_per_address() {
@@ -136,4 +111,33 @@ fn memory_is_limited_per_user() {
     greedy.send(b"rest\nPING\n");
     assert_eq!(greedy.line().as_deref(), Some("PONG"));
     assert_eq!(log_in(&server, "ada").unwrap().ask(&["STRLEN", "k"]), [":4000000 "]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn connections_are_limited_per_user() {
+        let server = start(&["--connections-per-user-max", "2"]);
+        let mut one = log_in(&server, "ada").unwrap();
+        let mut other = log_in(&server, "ada").unwrap();
+        assert_eq!(one.ask(&["AUTH", "ada", "secret"]), ["+OK "], "it is there already");
+        let is_full =
+            || log_in(&server, "ada").is_err_and(|error| error.contains("max number of clien"));
+        assert!(is_full());
+        let mut text = server.text();
+        let refused = text.ask("AUTH ada secret");
+        assert!(refused.starts_with("ERROR BUSY too many connections of this user"), "{refused}");
+        assert_eq!(text.ask("PING"), "PONG", "it is whose it was, and those are not counted");
+        assert_eq!(text.ask("AUTH bob secret"), "OK");
+        // The connections still count after a change of permissions.
+        assert_eq!(one.ask(&["ACL", "SETUSER", "ada", "-flushall"]), ["+OK "]);
+        assert!(is_full());
+        assert!(one.ask(&["INFO", "stats"])[0].contains("rejected_connections:3\r\n"));
+        assert_eq!(other.ask(&["RESET"]), ["+RESET "]);
+        let _third = log_in(&server, "ada").unwrap();
+        assert!(is_full());
+        drop(one);
+        until("there is a place again", || log_in(&server, "ada").ok());
+    }
 }

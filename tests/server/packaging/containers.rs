@@ -113,63 +113,6 @@ fn write_secret(path: &Path) {
     fs::write(path, format!("a secret named {}\n", path.file_name().unwrap().display())).unwrap();
 }
 
-#[test]
-fn the_image_keeps_its_data_in_its_volume() {
-    let Some(mut engine) = engine() else { return };
-    let image = Image::read();
-    let (source, target) = (engine.directory("volume"), image.volume.clone());
-    let mounts = vec![Mount { source, target, is_writable: true }];
-    engine.create(Container { names: vec!["0a1b2c3d".into()], mounts, ..image.container.clone() });
-    assert!(!engine.exec(0, &image.health_check).status.success());
-    let ordinal = engine.exec(0, &["kvorum", "serve", "--id", "ordinal"]);
-    assert_eq!(ordinal.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&ordinal.stderr).contains("host '0a1b2c3d'"), "{ordinal:?}");
-
-    engine.start(0);
-    image.wait_until_healthy(&engine, 0);
-    run(&engine, 0, &format!("set greeting hello --servers {}", Engine::address(0)));
-    assert!(engine.stop(0, Signal::TERM));
-    engine.start(0);
-    assert_eq!(run(&engine, 0, "get greeting"), "hello\n");
-}
-
-#[test]
-fn the_compose_file_forms_a_cluster_that_survives_the_loss_of_a_node() {
-    let Some(mut engine) = engine() else { return };
-    let (image, compose) = (Image::read(), yaml("packaging/compose.yaml").remove(0));
-    engine.directory("project/secrets");
-    for (name, service) in compose["services"].as_object().unwrap() {
-        let mut container = image.container.clone();
-        container.names = vec![text(&service["hostname"]), name.clone()];
-        let variables = service["environment"].as_object().unwrap();
-        container.env.extend(variables.iter().map(|(name, value)| (name.clone(), text(value))));
-        for volume in items(&service["volumes"]).map(text) {
-            let (name, target) = volume.split_once(':').unwrap();
-            let (source, target) = (engine.directory(name), target.to_owned());
-            container.mounts.push(Mount { source, target, is_writable: true });
-        }
-        for name in items(&service["secrets"]).map(text) {
-            let source = engine.directory("project").join(text(&compose["secrets"][&name]["file"]));
-            write_secret(&source);
-            let target = format!("/run/secrets/{name}");
-            container.mounts.push(Mount { source, target, is_writable: false });
-        }
-        engine.create(container);
-    }
-    (0..3).for_each(|at| engine.start(at));
-    (0..3).for_each(|at| image.wait_until_healthy(&engine, at));
-    run(&engine, 0, "set greeting hello");
-    assert_needs_password(&engine);
-    wait_until_settled(&engine);
-
-    engine.stop(0, Signal::KILL);
-    assert_eq!(run(&engine, 1, "get greeting"), "hello\n");
-    run(&engine, 1, "set greeting again");
-    engine.start(0);
-    image.wait_until_healthy(&engine, 0);
-    assert_eq!(run(&engine, 0, "get greeting"), "again\n");
-}
-
 /// Returns the variables of a container in a pod, on a node without a zone.
 pub(super) fn variables(container: &Value, pod: &str) -> Vec<(String, String)> {
     let value = |it: &Value| it["value"].as_str().unwrap_or_default().replace("$(POD_NAME)", pod);
@@ -244,44 +187,6 @@ impl Manifest {
 }
 
 #[test]
-fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
-    let Some(mut engine) = engine() else { return };
-    let manifest = Manifest(yaml("packaging/kubernetes.yaml"));
-    for ordinal in 0..manifest.set()["replicas"].as_u64().unwrap() {
-        engine.create(manifest.pod(ordinal, &engine));
-    }
-    engine.start(0);
-    manifest.wait_for("livenessProbe", &engine, 0);
-    assert!(!manifest.passes("readinessProbe", &engine, 0), "one pod is no quorum");
-    // So the other pods must start, and be found, before any pod is ready.
-    assert_eq!(manifest.set()["podManagementPolicy"], "Parallel");
-    let peers = manifest.object("Service", &text(&manifest.set()["serviceName"]));
-    assert_eq!(peers["spec"]["publishNotReadyAddresses"], true);
-    (1..3).for_each(|at| engine.start(at));
-    (0..3).for_each(|at| manifest.wait_for("readinessProbe", &engine, at));
-    run(&engine, 0, "set greeting hello");
-    assert_needs_password(&engine);
-
-    wait_until_settled(&engine);
-    engine.stop(1, Signal::KILL);
-    fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
-    engine.directory("data-kvorum-1");
-    engine.create(manifest.pod(3, &engine));
-    for at in [1, 3] {
-        engine.start(at);
-        manifest.wait_for("readinessProbe", &engine, at);
-        assert_eq!(run(&engine, at, "get greeting"), "hello\n");
-    }
-
-    wait_until_settled(&engine);
-    // The rebuilt voter is needed for a majority, and its node id is not in the configuration.
-    engine.stop(0, Signal::KILL);
-    engine.stop(2, Signal::KILL);
-    engine.start(0);
-    run(&engine, 0, "set greeting again");
-}
-
-#[test]
 fn every_selector_matches_the_pods() {
     let manifest = Manifest(yaml("packaging/kubernetes.yaml"));
     let labels = &manifest.set()["template"]["metadata"]["labels"];
@@ -290,4 +195,111 @@ fn every_selector_matches_the_pods() {
         assert_eq!(selector.get("matchLabels").unwrap_or(selector), labels, "{object}");
     }
     assert_eq!(manifest.object("PodDisruptionBudget", "kvorum")["spec"]["maxUnavailable"], 1);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_image_keeps_its_data_in_its_volume() {
+        let Some(mut engine) = engine() else { return };
+        let image = Image::read();
+        let (source, target) = (engine.directory("volume"), image.volume.clone());
+        let mounts = vec![Mount { source, target, is_writable: true }];
+        engine.create(Container {
+            names: vec!["0a1b2c3d".into()],
+            mounts,
+            ..image.container.clone()
+        });
+        assert!(!engine.exec(0, &image.health_check).status.success());
+        let ordinal = engine.exec(0, &["kvorum", "serve", "--id", "ordinal"]);
+        assert_eq!(ordinal.status.code(), Some(2));
+        assert!(
+            String::from_utf8_lossy(&ordinal.stderr).contains("host '0a1b2c3d'"),
+            "{ordinal:?}"
+        );
+
+        engine.start(0);
+        image.wait_until_healthy(&engine, 0);
+        run(&engine, 0, &format!("set greeting hello --servers {}", Engine::address(0)));
+        assert!(engine.stop(0, Signal::TERM));
+        engine.start(0);
+        assert_eq!(run(&engine, 0, "get greeting"), "hello\n");
+    }
+
+    #[test]
+    fn the_compose_file_forms_a_cluster_that_survives_the_loss_of_a_node() {
+        let Some(mut engine) = engine() else { return };
+        let (image, compose) = (Image::read(), yaml("packaging/compose.yaml").remove(0));
+        engine.directory("project/secrets");
+        for (name, service) in compose["services"].as_object().unwrap() {
+            let mut container = image.container.clone();
+            container.names = vec![text(&service["hostname"]), name.clone()];
+            let variables = service["environment"].as_object().unwrap();
+            container.env.extend(variables.iter().map(|(name, value)| (name.clone(), text(value))));
+            for volume in items(&service["volumes"]).map(text) {
+                let (name, target) = volume.split_once(':').unwrap();
+                let (source, target) = (engine.directory(name), target.to_owned());
+                container.mounts.push(Mount { source, target, is_writable: true });
+            }
+            for name in items(&service["secrets"]).map(text) {
+                let source =
+                    engine.directory("project").join(text(&compose["secrets"][&name]["file"]));
+                write_secret(&source);
+                let target = format!("/run/secrets/{name}");
+                container.mounts.push(Mount { source, target, is_writable: false });
+            }
+            engine.create(container);
+        }
+        (0..3).for_each(|at| engine.start(at));
+        (0..3).for_each(|at| image.wait_until_healthy(&engine, at));
+        run(&engine, 0, "set greeting hello");
+        assert_needs_password(&engine);
+        wait_until_settled(&engine);
+
+        engine.stop(0, Signal::KILL);
+        assert_eq!(run(&engine, 1, "get greeting"), "hello\n");
+        run(&engine, 1, "set greeting again");
+        engine.start(0);
+        image.wait_until_healthy(&engine, 0);
+        assert_eq!(run(&engine, 0, "get greeting"), "again\n");
+    }
+
+    #[test]
+    fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
+        let Some(mut engine) = engine() else { return };
+        let manifest = Manifest(yaml("packaging/kubernetes.yaml"));
+        for ordinal in 0..manifest.set()["replicas"].as_u64().unwrap() {
+            engine.create(manifest.pod(ordinal, &engine));
+        }
+        engine.start(0);
+        manifest.wait_for("livenessProbe", &engine, 0);
+        assert!(!manifest.passes("readinessProbe", &engine, 0), "one pod is no quorum");
+        // So the other pods must start, and be found, before any pod is ready.
+        assert_eq!(manifest.set()["podManagementPolicy"], "Parallel");
+        let peers = manifest.object("Service", &text(&manifest.set()["serviceName"]));
+        assert_eq!(peers["spec"]["publishNotReadyAddresses"], true);
+        (1..3).for_each(|at| engine.start(at));
+        (0..3).for_each(|at| manifest.wait_for("readinessProbe", &engine, at));
+        run(&engine, 0, "set greeting hello");
+        assert_needs_password(&engine);
+
+        wait_until_settled(&engine);
+        engine.stop(1, Signal::KILL);
+        fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
+        engine.directory("data-kvorum-1");
+        engine.create(manifest.pod(3, &engine));
+        for at in [1, 3] {
+            engine.start(at);
+            manifest.wait_for("readinessProbe", &engine, at);
+            assert_eq!(run(&engine, at, "get greeting"), "hello\n");
+        }
+
+        wait_until_settled(&engine);
+        // The rebuilt voter is needed for a majority, and its node id is not in the configuration.
+        engine.stop(0, Signal::KILL);
+        engine.stop(2, Signal::KILL);
+        engine.start(0);
+        run(&engine, 0, "set greeting again");
+    }
 }

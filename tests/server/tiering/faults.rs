@@ -163,22 +163,6 @@ fn damage_of_a_short_value_is_detected() {
 }
 
 #[test]
-fn damage_at_the_leader_loses_no_write_and_repeats_none() {
-    for (command, runs) in [(&["GET", "0"][..], "$-1"), (&SCRIPT, "$1 1")] {
-        let mut cluster = Cluster::start_with(3, 0, &[SPILL, "--election-timeout-ms=1000"]);
-        let leader = cluster.leader();
-        store_cold(cluster.node(leader), KEYS);
-        read_damaged(cluster.node(leader), Vec::clear, command);
-        cluster.wait_for_restart(leader);
-        cluster.wait_until_applied(&[1, 2, 3]);
-        for node in cluster.running().map(|id| cluster.node(id)) {
-            check(node, 0..KEYS);
-            assert_eq!(ask(&mut connect(node), "GET runs"), runs);
-        }
-    }
-}
-
-#[test]
 fn deleted_files_stay_readable() {
     let mut server = Server::start(&[SPILL]);
     store_cold(&server, KEYS);
@@ -191,90 +175,6 @@ fn deleted_files_stay_readable() {
     });
     check(&server, 0..5 * KEYS);
     assert_eq!(server.terminate().code, Some(0));
-}
-
-#[test]
-fn any_restart_may_change_the_setting_and_deletes_leftover_files() {
-    let data = tempfile::tempdir().unwrap();
-    let (values, mut keys) = (data.path().join("values"), 0);
-    for (flags, added) in [(&[][..], 300), (&[LIMIT], KEYS), (&[SPILL], KEYS), (&[], 0)] {
-        let mut server = Server::start_in(data.path(), flags);
-        assert!(!values.join("empty.values").exists());
-        check(&server, 0..keys);
-        if flags == [LIMIT] {
-            assert_eq!(ask(&mut connect(&server), "SAVE"), "+OK");
-        }
-        store(&server, keys..keys + added);
-        keys += added;
-        server.kill();
-        fs::create_dir_all(&values).unwrap();
-        fs::write(first_file(&server), value(usize::MAX)).unwrap();
-        fs::write(values.join("empty.values"), "").unwrap();
-        symlink("missing", values.join("link.values")).expect("the last one is deleted");
-    }
-}
-
-#[test]
-fn a_full_disk_refuses_writes_but_allows_restarts_and_deletions() {
-    if !disk::is_allowed() {
-        return;
-    }
-    // These values almost fill the limit.
-    const RESIDENT_KEYS: usize = 224;
-    let disk = SmallDisk::new(160);
-    let ballast = disk.fill();
-    // If the server happens to measure the disk first, it refuses writes before a file write fails.
-    let attempt = |_| {
-        let mut server = Server::start(&[LIMIT]);
-        store(&server, 0..RESIDENT_KEYS);
-        symlink(disk.path(), server.data().join("values")).unwrap();
-        let mut client = connect(&server);
-        let mut replies = (RESIDENT_KEYS..1000).map(|key| (key, set(&mut client, key)));
-        let (keys, refusal) =
-            replies.find(|(_, reply)| reply != "+OK ").expect("the memory is bounded");
-        assert!(refusal.contains("full"), "{refusal}");
-        check(&server, 0..keys);
-        let log = server.kill().stderr;
-        log.contains("cannot write").then_some((server, keys, log))
-    };
-    let (mut server, keys, log) = (0..20).find_map(attempt).expect("a file write fails");
-    let message = format!("cannot write the value file {}", first_file(&server).display());
-    assert_eq!(log.matches(&message).count(), 1, "{log}");
-
-    // The first start replays the log, and the second loads a snapshot.
-    server.start_again();
-    assert_eq!(ask(&mut connect(&server), "SAVE"), "+OK");
-    server.kill();
-    server.start_again();
-    let mut client = connect(&server);
-    assert_eq!(ask(&mut client, &format!("DEL 0 {keys}")), ":1");
-
-    drop(ballast);
-    until("writes succeed again", || (set(&mut client, keys) == "+OK ").then_some(()));
-    check(&server, 1..=keys);
-}
-
-#[test]
-fn keys_that_fill_the_limit_cause_refusals_until_some_are_deleted() {
-    let mut server = Server::start(&[LIMIT]);
-    let names = |batch: usize| (0..200).map(move |key| format!("{batch}:{key}{}", "k".repeat(999)));
-    let run = |server: &Server, command: &str, batch| {
-        let (mut client, names): (_, Vec<_>) = (connect(server), names(batch).collect());
-        let pairs = names.iter().flat_map(|name| [name.as_str(), "v"]);
-        client.send(&[command].into_iter().chain(pairs).collect::<Vec<_>>());
-        client.next()
-    };
-    store(&server, 0..KEYS);
-    let mut replies = (0..200).map(|batch| (batch, run(&server, "MSET", batch)));
-    let (batches, refusal) = replies.find(|(_, it)| it != "+OK ").expect("the memory is bounded");
-    assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max"), "{refusal}");
-
-    server.kill();
-    server.start_again();
-    check(&server, 0..KEYS);
-    assert_eq!(ask(&mut connect(&server), "DBSIZE"), format!(":{}", KEYS + 200 * batches));
-    (0..batches / 2).for_each(|batch| assert_eq!(run(&server, "DEL", batch), ":200 "));
-    until("writes succeed again", || (run(&server, "MSET", 0) == "+OK ").then_some(()));
 }
 
 /// Stalls the I/O of the first value file, calls `cause`, and waits until so many calls have begun.
@@ -324,73 +224,181 @@ fn stall_leader<S>(
     reply
 }
 
-#[test]
-fn a_stalled_disk_delays_only_the_clients_of_cold_values() {
-    if !strace::is_allowed() {
-        return;
-    }
-    let begin = |leader: &Server, client: &mut Resp| {
-        store_cold(leader, KEYS);
-        stall(leader, 2, || {
-            client.send(&["GETEX", "1", "EX", "1000"]);
-            store(leader, KEYS..=KEYS);
-        })
-    };
-    let reply = stall_leader(begin, |leader| {
-        store(leader, 2..3);
-        check(leader, [2, KEYS].into_iter());
-    });
-    assert!(reply.contains(&value(1)), "{reply:.100}");
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn a_stalled_read_in_a_script_causes_no_election() {
-    if strace::is_allowed() {
+    #[test]
+    fn damage_at_the_leader_loses_no_write_and_repeats_none() {
+        for (command, runs) in [(&["GET", "0"][..], "$-1"), (&SCRIPT, "$1 1")] {
+            let mut cluster = Cluster::start_with(3, 0, &[SPILL, "--election-timeout-ms=1000"]);
+            let leader = cluster.leader();
+            store_cold(cluster.node(leader), KEYS);
+            read_damaged(cluster.node(leader), Vec::clear, command);
+            cluster.wait_for_restart(leader);
+            cluster.wait_until_applied(&[1, 2, 3]);
+            for node in cluster.running().map(|id| cluster.node(id)) {
+                check(node, 0..KEYS);
+                assert_eq!(ask(&mut connect(node), "GET runs"), runs);
+            }
+        }
+    }
+
+    #[test]
+    fn any_restart_may_change_the_setting_and_deletes_leftover_files() {
+        let data = tempfile::tempdir().unwrap();
+        let (values, mut keys) = (data.path().join("values"), 0);
+        for (flags, added) in [(&[][..], 300), (&[LIMIT], KEYS), (&[SPILL], KEYS), (&[], 0)] {
+            let mut server = Server::start_in(data.path(), flags);
+            assert!(!values.join("empty.values").exists());
+            check(&server, 0..keys);
+            if flags == [LIMIT] {
+                assert_eq!(ask(&mut connect(&server), "SAVE"), "+OK");
+            }
+            store(&server, keys..keys + added);
+            keys += added;
+            server.kill();
+            fs::create_dir_all(&values).unwrap();
+            fs::write(first_file(&server), value(usize::MAX)).unwrap();
+            fs::write(values.join("empty.values"), "").unwrap();
+            symlink("missing", values.join("link.values")).expect("the last one is deleted");
+        }
+    }
+
+    #[test]
+    fn a_full_disk_refuses_writes_but_allows_restarts_and_deletions() {
+        if !disk::is_allowed() {
+            return;
+        }
+        // These values almost fill the limit.
+        const RESIDENT_KEYS: usize = 224;
+        let disk = SmallDisk::new(160);
+        let ballast = disk.fill();
+        // If the server happens to measure the disk first, it refuses writes before a file write
+        // fails.
+        let attempt = |_| {
+            let mut server = Server::start(&[LIMIT]);
+            store(&server, 0..RESIDENT_KEYS);
+            symlink(disk.path(), server.data().join("values")).unwrap();
+            let mut client = connect(&server);
+            let mut replies = (RESIDENT_KEYS..1000).map(|key| (key, set(&mut client, key)));
+            let (keys, refusal) =
+                replies.find(|(_, reply)| reply != "+OK ").expect("the memory is bounded");
+            assert!(refusal.contains("full"), "{refusal}");
+            check(&server, 0..keys);
+            let log = server.kill().stderr;
+            log.contains("cannot write").then_some((server, keys, log))
+        };
+        let (mut server, keys, log) = (0..20).find_map(attempt).expect("a file write fails");
+        let message = format!("cannot write the value file {}", first_file(&server).display());
+        assert_eq!(log.matches(&message).count(), 1, "{log}");
+
+        // The first start replays the log, and the second loads a snapshot.
+        server.start_again();
+        assert_eq!(ask(&mut connect(&server), "SAVE"), "+OK");
+        server.kill();
+        server.start_again();
+        let mut client = connect(&server);
+        assert_eq!(ask(&mut client, &format!("DEL 0 {keys}")), ":1");
+
+        drop(ballast);
+        until("writes succeed again", || (set(&mut client, keys) == "+OK ").then_some(()));
+        check(&server, 1..=keys);
+    }
+
+    #[test]
+    fn keys_that_fill_the_limit_cause_refusals_until_some_are_deleted() {
+        let mut server = Server::start(&[LIMIT]);
+        let names =
+            |batch: usize| (0..200).map(move |key| format!("{batch}:{key}{}", "k".repeat(999)));
+        let run = |server: &Server, command: &str, batch| {
+            let (mut client, names): (_, Vec<_>) = (connect(server), names(batch).collect());
+            let pairs = names.iter().flat_map(|name| [name.as_str(), "v"]);
+            client.send(&[command].into_iter().chain(pairs).collect::<Vec<_>>());
+            client.next()
+        };
+        store(&server, 0..KEYS);
+        let mut replies = (0..200).map(|batch| (batch, run(&server, "MSET", batch)));
+        let (batches, refusal) =
+            replies.find(|(_, it)| it != "+OK ").expect("the memory is bounded");
+        assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max"), "{refusal}");
+
+        server.kill();
+        server.start_again();
+        check(&server, 0..KEYS);
+        assert_eq!(ask(&mut connect(&server), "DBSIZE"), format!(":{}", KEYS + 200 * batches));
+        (0..batches / 2).for_each(|batch| assert_eq!(run(&server, "DEL", batch), ":200 "));
+        until("writes succeed again", || (run(&server, "MSET", 0) == "+OK ").then_some(()));
+    }
+
+    #[test]
+    fn a_stalled_disk_delays_only_the_clients_of_cold_values() {
+        if !strace::is_allowed() {
+            return;
+        }
         let begin = |leader: &Server, client: &mut Resp| {
             store_cold(leader, KEYS);
-            stall(leader, 1, || client.send(&SCRIPT))
+            stall(leader, 2, || {
+                client.send(&["GETEX", "1", "EX", "1000"]);
+                store(leader, KEYS..=KEYS);
+            })
         };
-        assert_eq!(stall_leader(begin, |_| {}), format!(":{VALUE_BYTES} "));
+        let reply = stall_leader(begin, |leader| {
+            store(leader, 2..3);
+            check(leader, [2, KEYS].into_iter());
+        });
+        assert!(reply.contains(&value(1)), "{reply:.100}");
     }
-}
 
-#[test]
-fn a_stalled_write_in_a_script_causes_no_election() {
-    if !strace::is_allowed() {
-        return;
+    #[test]
+    fn a_stalled_read_in_a_script_causes_no_election() {
+        if strace::is_allowed() {
+            let begin = |leader: &Server, client: &mut Resp| {
+                store_cold(leader, KEYS);
+                stall(leader, 1, || client.send(&SCRIPT))
+            };
+            assert_eq!(stall_leader(begin, |_| {}), format!(":{VALUE_BYTES} "));
+        }
     }
-    let script = "for key = 1, 50 do redis.call('setrange', 'big' .. key, 1e6, 'v') end return 1";
-    let begin = |leader: &Server, client: &mut Resp| {
-        store_cold(leader, KEYS);
-        let stalled = stall(leader, 1, || store(leader, KEYS..=KEYS));
-        client.send(&["EVAL", script, "0"]);
-        stalled
-    };
-    assert_eq!(stall_leader(begin, |_| {}), ":1 ");
-}
 
-/// The reads outnumber the queue of the device, for which the reactor must not wait.
-#[test]
-fn a_stalled_device_delays_only_the_readers_of_its_short_values() {
-    if !disk::is_allowed() {
-        return;
+    #[test]
+    fn a_stalled_write_in_a_script_causes_no_election() {
+        if !strace::is_allowed() {
+            return;
+        }
+        let script =
+            "for key = 1, 50 do redis.call('setrange', 'big' .. key, 1e6, 'v') end return 1";
+        let begin = |leader: &Server, client: &mut Resp| {
+            store_cold(leader, KEYS);
+            let stalled = stall(leader, 1, || store(leader, KEYS..=KEYS));
+            client.send(&["EVAL", script, "0"]);
+            stalled
+        };
+        assert_eq!(stall_leader(begin, |_| {}), ":1 ");
     }
-    let (device, keys) = (StallingDisk::new(160), 0..300);
-    let begin = |leader: &Server, client: &mut Resp| {
-        symlink(device.disk.path(), leader.data().join("values")).unwrap();
-        let pairs = String::from_iter(keys.clone().map(|key| format!(" s{key} {key:0100}")));
-        assert_eq!(ask(client, &format!("MSET{pairs}")), "+OK");
-        store_cold(leader, KEYS);
-        let stalled = device.stall();
-        let mut readers = Vec::from_iter(keys.map(|key| (connect(leader), format!("s{key}"))));
-        readers.iter_mut().for_each(|(reader, key)| reader.send(&["GET", key]));
-        client.send(&["GET", "s7"]);
-        (stalled, readers)
-    };
-    let reply = stall_leader(begin, |leader| {
-        store(leader, KEYS..=KEYS);
-        check(leader, KEYS..=KEYS);
-        assert!(device.in_flight().0 > 0, "the reads are still stalled");
-    });
-    assert_eq!(reply, format!("$100 {:0100} ", 7));
+
+    /// The reads outnumber the queue of the device, for which the reactor must not wait.
+    #[test]
+    fn a_stalled_device_delays_only_the_readers_of_its_short_values() {
+        if !disk::is_allowed() {
+            return;
+        }
+        let (device, keys) = (StallingDisk::new(160), 0..300);
+        let begin = |leader: &Server, client: &mut Resp| {
+            symlink(device.disk.path(), leader.data().join("values")).unwrap();
+            let pairs = String::from_iter(keys.clone().map(|key| format!(" s{key} {key:0100}")));
+            assert_eq!(ask(client, &format!("MSET{pairs}")), "+OK");
+            store_cold(leader, KEYS);
+            let stalled = device.stall();
+            let mut readers = Vec::from_iter(keys.map(|key| (connect(leader), format!("s{key}"))));
+            readers.iter_mut().for_each(|(reader, key)| reader.send(&["GET", key]));
+            client.send(&["GET", "s7"]);
+            (stalled, readers)
+        };
+        let reply = stall_leader(begin, |leader| {
+            store(leader, KEYS..=KEYS);
+            check(leader, KEYS..=KEYS);
+            assert!(device.in_flight().0 > 0, "the reads are still stalled");
+        });
+        assert_eq!(reply, format!("$100 {:0100} ", 7));
+    }
 }

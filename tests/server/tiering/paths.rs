@@ -116,35 +116,6 @@ fn creators(group: &str) -> [String; 3] {
 }
 
 #[test]
-fn every_keyed_command_fetches_its_values() {
-    let (server, mut client) = start(&[]);
-    let docs = Client::connect([server.address()], Options::default())
-        .unwrap()
-        .command(&["COMMAND", "DOCS"])
-        .unwrap();
-    let subcommands = pairs(&docs).iter().flat_map(|it| pairs(field(&it.1, "subcommands")));
-    let (mut blocking, mut reads) = (Vec::new(), 0);
-    for (name, docs) in pairs(&docs).iter().chain(subcommands) {
-        for form in forms(docs).iter().filter(|it| it.contains("first") || it.contains("second")) {
-            let words: Vec<_> = text(name).split('|').chain(form.split_whitespace()).collect();
-            for creator in creators(text(field(docs, "group"))) {
-                ask(&mut client, "DEL first second");
-                for key in ["first", "second"] {
-                    assert!(!ask(&mut client, &creator.replace('#', key)).starts_with('-'));
-                }
-                ask(&mut client, &words.join(" "));
-                let before =
-                    std::mem::replace(&mut reads, info(&mut client, "cold_blocking_reads"));
-                blocking
-                    .extend((reads > before).then(|| format!("{creator}; {}", words.join(" "))));
-            }
-        }
-    }
-    assert_eq!(blocking, [""; 0]);
-    assert_fetched(&mut client, 500);
-}
-
-#[test]
 fn commands_on_keys_alone_read_no_value() {
     let (_server, mut client) = start(&[]);
     fill(&mut client);
@@ -313,97 +284,141 @@ fn the_pages_of_an_export_fetch_their_values() {
     assert_fetched(&mut client, KEYS);
 }
 
-#[test]
-fn a_slot_move_fetches_its_values() {
-    let store = Store::start_with(&[1, 1], &COLD);
-    store.move_key("k", 1);
-    let mut source = store.root().cluster_client();
-    let values: Vec<_> = (0..KEYS).map(value).chain([numbered('a', 300_000)]).collect();
-    for (key, value) in values.iter().enumerate() {
-        set_cold(&mut source, &format!("{{k}}{key}"), value);
-    }
-    store.move_key("k", 2);
-    assert_fetched(&mut store.root().cluster_client(), KEYS);
-    let mut target = store.group(2).cluster_client();
-    for (key, value) in values.iter().enumerate() {
-        assert!(ask(&mut target, &format!("GET {{k}}{key}")).ends_with(value), "{key}");
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn a_move_fails_before_it_fills_the_floor_of_its_target() {
-    let store = Store::start_with(&[1, 1], &["--resident-max=16mb", "--fsync=never"]);
-    let fill = |tag: &str, group, count| {
-        let mut client = store.group(group).cluster_client();
-        (0..count).for_each(|key| {
-            assert_eq!(ask(&mut client, &format!("SET {{{tag}}}{key:_>60000} v")), "+OK")
-        });
-    };
-    for (tag, group) in [("a", 1), ("b", 2)] {
-        store.move_key(tag, group);
-        fill(tag, group, 160);
+    #[test]
+    fn every_keyed_command_fetches_its_values() {
+        let (server, mut client) = start(&[]);
+        let docs = Client::connect([server.address()], Options::default())
+            .unwrap()
+            .command(&["COMMAND", "DOCS"])
+            .unwrap();
+        let subcommands = pairs(&docs).iter().flat_map(|it| pairs(field(&it.1, "subcommands")));
+        let (mut blocking, mut reads) = (Vec::new(), 0);
+        for (name, docs) in pairs(&docs).iter().chain(subcommands) {
+            for form in
+                forms(docs).iter().filter(|it| it.contains("first") || it.contains("second"))
+            {
+                let words: Vec<_> = text(name).split('|').chain(form.split_whitespace()).collect();
+                for creator in creators(text(field(docs, "group"))) {
+                    ask(&mut client, "DEL first second");
+                    for key in ["first", "second"] {
+                        assert!(!ask(&mut client, &creator.replace('#', key)).starts_with('-'));
+                    }
+                    ask(&mut client, &words.join(" "));
+                    let before =
+                        std::mem::replace(&mut reads, info(&mut client, "cold_blocking_reads"));
+                    blocking.extend(
+                        (reads > before).then(|| format!("{creator}; {}", words.join(" "))),
+                    );
+                }
+            }
+        }
+        assert_eq!(blocking, [""; 0]);
+        assert_fetched(&mut client, 500);
     }
-    let (slot, mut command) = (kvorum_protocol::shards::hash_slot(b"a").to_string(), kvorum());
-    command.args(["--servers", store.root().address(1), "shard", "move", &slot]);
-    let output = command.args(["--to=2", "--yes", "--force"]).run();
-    assert!(
-        String::from_utf8_lossy(&output.stderr).contains("do not fit into its --resident-max"),
-        "{output:?}"
-    );
-    fill("a", 1, 1);
-    fill("b", 2, 1);
-}
 
-#[test]
-fn restore_and_recover_move_values_to_temporary_files() {
-    let limit = "--resident-max=16mb";
-    let (mut source, scratch) = (Server::start(&[limit]), tempfile::tempdir().unwrap());
-    let mut client = Resp::connect(source.address());
-    for key in 0..KEYS {
-        ask(&mut client, &format!("SETRANGE k{key} 1000000 {key:02}"));
-        if key == KEYS - 9 {
-            assert_eq!(ask(&mut client, "SAVE"), "+OK");
+    #[test]
+    fn a_slot_move_fetches_its_values() {
+        let store = Store::start_with(&[1, 1], &COLD);
+        store.move_key("k", 1);
+        let mut source = store.root().cluster_client();
+        let values: Vec<_> = (0..KEYS).map(value).chain([numbered('a', 300_000)]).collect();
+        for (key, value) in values.iter().enumerate() {
+            set_cold(&mut source, &format!("{{k}}{key}"), value);
+        }
+        store.move_key("k", 2);
+        assert_fetched(&mut store.root().cluster_client(), KEYS);
+        let mut target = store.group(2).cluster_client();
+        for (key, value) in values.iter().enumerate() {
+            assert!(ask(&mut target, &format!("GET {{k}}{key}")).ends_with(value), "{key}");
         }
     }
-    let point = ask(&mut client, &format!("VERSION k{}", KEYS - 1)).replace(':', "--to-version=");
-    // The log records the commit of an entry with the next one.
-    ask(&mut client, "SET last 1");
-    source.terminate();
-    let check = |server: &Server| {
-        let mut client = Resp::connect(server.address());
-        for key in 0..KEYS {
-            assert_eq!(
-                ask(&mut client, &format!("GETRANGE k{key} 1000000 -1")),
-                format!("$2 {key:02}")
-            );
+
+    #[test]
+    fn a_move_fails_before_it_fills_the_floor_of_its_target() {
+        let store = Store::start_with(&[1, 1], &["--resident-max=16mb", "--fsync=never"]);
+        let fill = |tag: &str, group, count| {
+            let mut client = store.group(group).cluster_client();
+            (0..count).for_each(|key| {
+                assert_eq!(ask(&mut client, &format!("SET {{{tag}}}{key:_>60000} v")), "+OK")
+            });
+        };
+        for (tag, group) in [("a", 1), ("b", 2)] {
+            store.move_key(tag, group);
+            fill(tag, group, 160);
         }
-    };
-    for (name, point) in [("stopped", None), ("point", Some(&point))] {
-        let data = scratch.path().join(name);
-        std::fs::create_dir_all(data.join("values")).unwrap();
-        succeeds(
-            kvorum().args(["restore", limit, "--data"]).args([&data, source.data()]).args(point),
+        let (slot, mut command) = (kvorum_protocol::shards::hash_slot(b"a").to_string(), kvorum());
+        command.args(["--servers", store.root().address(1), "shard", "move", &slot]);
+        let output = command.args(["--to=2", "--yes", "--force"]).run();
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("do not fit into its --resident-max"),
+            "{output:?}"
         );
-        check(&Server::start_in(&data, &[]));
+        fill("a", 1, 1);
+        fill("b", 2, 1);
     }
 
-    let (target, mut recover) = (Server::start(&[]), kvorum());
-    recover.args(["recover", limit, &point, "--servers", target.address()]).arg(source.data());
-    let failed = recover.env("TMPDIR", scratch.path().join("missing")).output().unwrap();
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("cannot write the temporary file"));
-    succeeds(recover.env("TMPDIR", scratch.path()));
-    check(&target);
-    assert_eq!(scratch.path().read_dir().unwrap().count(), 2);
-}
+    #[test]
+    fn restore_and_recover_move_values_to_temporary_files() {
+        let limit = "--resident-max=16mb";
+        let (mut source, scratch) = (Server::start(&[limit]), tempfile::tempdir().unwrap());
+        let mut client = Resp::connect(source.address());
+        for key in 0..KEYS {
+            ask(&mut client, &format!("SETRANGE k{key} 1000000 {key:02}"));
+            if key == KEYS - 9 {
+                assert_eq!(ask(&mut client, "SAVE"), "+OK");
+            }
+        }
+        let point =
+            ask(&mut client, &format!("VERSION k{}", KEYS - 1)).replace(':', "--to-version=");
+        // The log records the commit of an entry with the next one.
+        ask(&mut client, "SET last 1");
+        source.terminate();
+        let check = |server: &Server| {
+            let mut client = Resp::connect(server.address());
+            for key in 0..KEYS {
+                assert_eq!(
+                    ask(&mut client, &format!("GETRANGE k{key} 1000000 -1")),
+                    format!("$2 {key:02}")
+                );
+            }
+        };
+        for (name, point) in [("stopped", None), ("point", Some(&point))] {
+            let data = scratch.path().join(name);
+            std::fs::create_dir_all(data.join("values")).unwrap();
+            succeeds(
+                kvorum()
+                    .args(["restore", limit, "--data"])
+                    .args([&data, source.data()])
+                    .args(point),
+            );
+            check(&Server::start_in(&data, &[]));
+        }
 
-#[test]
-fn a_long_reply_does_not_keep_the_pages_that_it_has_sent() {
-    let server = Server::start(&["--resident-max=16mb"]);
-    let (mut client, element) = (Resp::connect(server.address()), "x".repeat(60_000));
-    (0..1600).for_each(|_| _ = ask(&mut client, &format!("RPUSH list {element}")));
-    let mut reader = std::net::TcpStream::connect(server.address()).unwrap();
-    reader.write_all(&crate::support::resp::encode(&[b"LRANGE", b"list", b"0", b"-1"])).unwrap();
-    reader.read_exact(&mut vec![0; 70 << 20]).unwrap();
-    let is_small = |client: &mut Resp| info(client, "resident_bytes") < 24 << 20;
-    crate::support::until("the pages are unloaded", || is_small(&mut client).then_some(()));
+        let (target, mut recover) = (Server::start(&[]), kvorum());
+        recover.args(["recover", limit, &point, "--servers", target.address()]).arg(source.data());
+        let failed = recover.env("TMPDIR", scratch.path().join("missing")).output().unwrap();
+        assert!(
+            String::from_utf8_lossy(&failed.stderr).contains("cannot write the temporary file")
+        );
+        succeeds(recover.env("TMPDIR", scratch.path()));
+        check(&target);
+        assert_eq!(scratch.path().read_dir().unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_long_reply_does_not_keep_the_pages_that_it_has_sent() {
+        let server = Server::start(&["--resident-max=16mb"]);
+        let (mut client, element) = (Resp::connect(server.address()), "x".repeat(60_000));
+        (0..1600).for_each(|_| _ = ask(&mut client, &format!("RPUSH list {element}")));
+        let mut reader = std::net::TcpStream::connect(server.address()).unwrap();
+        reader
+            .write_all(&crate::support::resp::encode(&[b"LRANGE", b"list", b"0", b"-1"]))
+            .unwrap();
+        reader.read_exact(&mut vec![0; 70 << 20]).unwrap();
+        let is_small = |client: &mut Resp| info(client, "resident_bytes") < 24 << 20;
+        crate::support::until("the pages are unloaded", || is_small(&mut client).then_some(()));
+    }
 }

@@ -20,51 +20,6 @@ fn padding() -> String {
 }
 
 #[test]
-fn cold_values_appear_in_info_the_metrics_and_the_status() {
-    let http = free_address();
-    let server = Server::start(&[LIMIT, "--http-listen", &http]);
-    let client = &mut Resp::connect(server.address());
-    let exceeds = |name: &str, min| until(name, || metric(&http, name).filter(|it| *it > min));
-    (0..320).for_each(|at| _ = ask(client, &format!("SET {at} {}", padding())));
-    exceeds("kvorum_cold_bytes", 3e6);
-    (0..320).for_each(|at| _ = ask(client, &format!("GETRANGE {at} 0 0")));
-    exceeds("kvorum_cold_read_duration_seconds_count", 40.0);
-    exceeds("kvorum_value_uses_total", 319.0);
-
-    let info = ask(client, "INFO tiering");
-    assert!(info.contains("resident_max:16777216") && info.contains("hit_rate:0."), "{info}");
-    let status: Value = serde_json::from_str(&get(&http, "/status.json").body).unwrap();
-    assert!(status["node"]["tiering"]["cold"].as_u64() > Some(0), "{status}");
-    assert!(ask(client, "CONFIG SET resident-max 1gb").contains("immutable"));
-}
-
-#[test]
-fn a_refusal_names_the_resident_limit() {
-    let http = free_address();
-    let mut server = Server::start(&[LIMIT, "--memory-max=1gb", "--http-listen", &http]);
-    let client = &mut Resp::connect(server.address());
-    ask(client, "SET lock me");
-    assert!((0..400).any(|at| ask(client, &format!("SET {at}{} v", padding())).contains("OOM")));
-    let refusal = server.text().ask("SET key value");
-    assert!(refusal.contains("MEMORY_LIMIT") && refusal.contains("--resident-max"), "{refusal}");
-    until("the page warns", || get(&http, "/status.json").body.find("--resident-max is nearly"));
-
-    until("the condition begins", || server.text().ask("STATUS").find("floor_full"));
-    let status = kvorum().args(["--servers", server.address(), "status"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stderr).contains("--resident-max"), "{status:?}");
-    let refusal = ask(client, "EVAL return(redis.call('set',KEYS[1],1)) 1 key");
-    assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max;"), "{refusal}");
-    // As under --memory-max, a script can still release a lock.
-    assert_eq!(ask(client, "EVAL return(redis.call('del',KEYS[1])) 1 lock"), ":1");
-
-    ask(client, "FLUSHALL");
-    until("writes resume", || ask(client, "SET key value").find("OK"));
-    let log = server.terminate().stderr;
-    assert_eq!(log.matches("exceeds --resident-max").count(), 1, "{log}");
-    assert!(!log.contains("--memory-max"), "{log}");
-}
-
-#[test]
 fn two_nodes_do_not_share_a_directory() {
     let [shared, one, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     for data in [&one, &other] {
@@ -107,4 +62,60 @@ fn an_unusable_directory_stops_only_a_node_that_needs_it() {
     fs::create_dir_all(values.join("1.values")).unwrap();
     check(&values.join("1.values"));
     Server::start_in(server.data(), &["--spill-everything=false", "--resident-max=none"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn cold_values_appear_in_info_the_metrics_and_the_status() {
+        let http = free_address();
+        let server = Server::start(&[LIMIT, "--http-listen", &http]);
+        let client = &mut Resp::connect(server.address());
+        let exceeds = |name: &str, min| until(name, || metric(&http, name).filter(|it| *it > min));
+        (0..320).for_each(|at| _ = ask(client, &format!("SET {at} {}", padding())));
+        exceeds("kvorum_cold_bytes", 3e6);
+        (0..320).for_each(|at| _ = ask(client, &format!("GETRANGE {at} 0 0")));
+        exceeds("kvorum_cold_read_duration_seconds_count", 40.0);
+        exceeds("kvorum_value_uses_total", 319.0);
+
+        let info = ask(client, "INFO tiering");
+        assert!(info.contains("resident_max:16777216") && info.contains("hit_rate:0."), "{info}");
+        let status: Value = serde_json::from_str(&get(&http, "/status.json").body).unwrap();
+        assert!(status["node"]["tiering"]["cold"].as_u64() > Some(0), "{status}");
+        assert!(ask(client, "CONFIG SET resident-max 1gb").contains("immutable"));
+    }
+
+    #[test]
+    fn a_refusal_names_the_resident_limit() {
+        let http = free_address();
+        let mut server = Server::start(&[LIMIT, "--memory-max=1gb", "--http-listen", &http]);
+        let client = &mut Resp::connect(server.address());
+        ask(client, "SET lock me");
+        assert!(
+            (0..400).any(|at| ask(client, &format!("SET {at}{} v", padding())).contains("OOM"))
+        );
+        let refusal = server.text().ask("SET key value");
+        assert!(
+            refusal.contains("MEMORY_LIMIT") && refusal.contains("--resident-max"),
+            "{refusal}"
+        );
+        until("the page warns", || {
+            get(&http, "/status.json").body.find("--resident-max is nearly")
+        });
+
+        until("the condition begins", || server.text().ask("STATUS").find("floor_full"));
+        let status = kvorum().args(["--servers", server.address(), "status"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&status.stderr).contains("--resident-max"), "{status:?}");
+        let refusal = ask(client, "EVAL return(redis.call('set',KEYS[1],1)) 1 key");
+        assert!(refusal.starts_with("-OOM") && refusal.contains("--resident-max;"), "{refusal}");
+        // As under --memory-max, a script can still release a lock.
+        assert_eq!(ask(client, "EVAL return(redis.call('del',KEYS[1])) 1 lock"), ":1");
+
+        ask(client, "FLUSHALL");
+        until("writes resume", || ask(client, "SET key value").find("OK"));
+        let log = server.terminate().stderr;
+        assert_eq!(log.matches("exceeds --resident-max").count(), 1, "{log}");
+        assert!(!log.contains("--memory-max"), "{log}");
+    }
 }

@@ -47,44 +47,55 @@ fn status_explains_that_a_silent_server_is_running() {
     }
 }
 
-/// Follows the procedure in docs/security.md.
-#[test]
-fn a_temporary_certificate_replaces_a_lost_administrator_password() {
-    let (mut cluster, directory) = (Cluster::start(3), tempfile::tempdir().unwrap());
-    let servers = cluster.servers();
-    let command = |line: &str| {
-        let mut command = kvorum();
-        command.current_dir(&directory).env("KVORUM_SERVERS", &servers).args(line.split(' '));
-        command
-    };
-    let mut restart = |flags: &[&str]| {
-        for id in 1..=3 {
-            cluster.terminate(id);
-            cluster.start_node_with(id, flags);
-        }
-    };
-    succeeds(&mut command("set k kept"));
-    succeeds(&mut command("user set admin on >lost ~* &* +@all"));
-    succeeds(command("user set --user admin default off").env("KVORUM_PASSWORD", "lost"));
+mod slow {
+    use super::*;
 
-    succeeds(&mut command("certificates new --user admin --dir . --host localhost"));
-    let [certificate, key, ca] = ["localhost.crt", "localhost.key", "ca.crt"]
-        .map(|name| directory.path().join(name).display().to_string());
-    restart(&["--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-ca-cert-file", &ca]);
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "found").unwrap();
-    succeeds(&mut command(&format!(
-        "user set --tls-ca-cert-file ca.crt --tls-cert-file admin.crt --tls-key-file admin.key \
-         --tls-server-name localhost --new-password-file {} admin resetpass",
-        file.path().display()
-    )));
+    /// Follows the procedure in docs/security.md.
+    #[test]
+    fn a_temporary_certificate_replaces_a_lost_administrator_password() {
+        let (mut cluster, directory) = (Cluster::start(3), tempfile::tempdir().unwrap());
+        let servers = cluster.servers();
+        let command = |line: &str| {
+            let mut command = kvorum();
+            command.current_dir(&directory).env("KVORUM_SERVERS", &servers).args(line.split(' '));
+            command
+        };
+        let mut restart = |flags: &[&str]| {
+            for id in 1..=3 {
+                cluster.terminate(id);
+                cluster.start_node_with(id, flags);
+            }
+        };
+        succeeds(&mut command("set k kept"));
+        succeeds(&mut command("user set admin on >lost ~* &* +@all"));
+        succeeds(command("user set --user admin default off").env("KVORUM_PASSWORD", "lost"));
 
-    restart(&[]);
+        succeeds(&mut command("certificates new --user admin --dir . --host localhost"));
+        let [certificate, key, ca] = ["localhost.crt", "localhost.key", "ca.crt"]
+            .map(|name| directory.path().join(name).display().to_string());
+        restart(&[
+            "--tls-cert-file",
+            &certificate,
+            "--tls-key-file",
+            &key,
+            "--tls-ca-cert-file",
+            &ca,
+        ]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "found").unwrap();
+        succeeds(&mut command(&format!(
+            "user set --tls-ca-cert-file ca.crt --tls-cert-file admin.crt --tls-key-file admin.key \
+             --tls-server-name localhost --new-password-file {} admin resetpass",
+            file.path().display()
+        )));
 
-    let get = |password| command("get k --user admin").env("KVORUM_PASSWORD", password).run();
-    let kept = until("the new password is accepted", || {
-        Some(get("found")).filter(|it| it.status.success())
-    });
-    assert!(kept.stdout.starts_with(b"kept"), "{kept:?}");
-    assert!(!get("lost").status.success());
+        restart(&[]);
+
+        let get = |password| command("get k --user admin").env("KVORUM_PASSWORD", password).run();
+        let kept = until("the new password is accepted", || {
+            Some(get("found")).filter(|it| it.status.success())
+        });
+        assert!(kept.stdout.starts_with(b"kept"), "{kept:?}");
+        assert!(!get("lost").status.success());
+    }
 }

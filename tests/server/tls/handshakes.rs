@@ -23,29 +23,6 @@ fn hello(certificates: &Certificates) -> Vec<u8> {
 }
 
 #[test]
-fn two_hundred_concurrent_handshakes_do_not_block_other_clients() {
-    let certificates = Certificates::new();
-    let server = start(&certificates, &[]);
-    let address = server.address();
-    thread::scope(|scope| {
-        let callers: Vec<_> = (0..200)
-            .map(|n| {
-                let certificates = &certificates;
-                scope.spawn(move || {
-                    let mut client = Client::connect(certificates, address);
-                    assert_eq!(client.ask(&format!("SET k{n} {n}")), "OK");
-                })
-            })
-            .collect();
-        let mut other = server.text();
-        while callers.iter().any(|caller| !caller.is_finished()) {
-            assert_eq!(other.ask("PING"), "PONG");
-        }
-    });
-    assert_eq!(server.status_number("keys"), 200);
-}
-
-#[test]
 fn a_certificate_authenticates_its_user() {
     let certificates = Certificates::new();
     certificates.renew("nobody");
@@ -163,4 +140,31 @@ fn plaintext_that_starts_like_tls_is_served() {
     raw.send(b"\x16x\nPING\n");
     assert!(raw.line().unwrap().starts_with("ERROR UNKNOWN_COMMAND"));
     assert_eq!(raw.line().unwrap(), "PONG");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn two_hundred_concurrent_handshakes_do_not_block_other_clients() {
+        let certificates = Certificates::new();
+        let server = start(&certificates, &[]);
+        let address = server.address();
+        thread::scope(|scope| {
+            let callers: Vec<_> = (0..200)
+                .map(|n| {
+                    let certificates = &certificates;
+                    scope.spawn(move || {
+                        let mut client = Client::connect(certificates, address);
+                        assert_eq!(client.ask(&format!("SET k{n} {n}")), "OK");
+                    })
+                })
+                .collect();
+            let mut other = server.text();
+            while callers.iter().any(|caller| !caller.is_finished()) {
+                assert_eq!(other.ask("PING"), "PONG");
+            }
+        });
+        assert_eq!(server.status_number("keys"), 200);
+    }
 }

@@ -61,12 +61,6 @@ pub fn has_seed(seed: u64) -> bool {
 }
 
 #[test]
-fn slots_move_under_load_and_faults() {
-    crate::run(RANDOM_SEEDS.start..RANDOM_SEEDS.start + 8, |_| {});
-    assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::SlotMove));
-}
-
-#[test]
 fn moves_survive_a_crash_at_each_step() {
     crate::run(CRASH_POINT_SEEDS.start + 3..CRASH_POINT_SEEDS.start + 5, |_| {});
 }
@@ -85,4 +79,14 @@ fn a_rebuild_survives_a_crash_at_each_step() {
 fn a_seed_determines_all_events() {
     let hash = || runner::replay(RANDOM_SEEDS.start, None, 1).hash;
     assert_eq!(hash(), hash());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn slots_move_under_load_and_faults() {
+        crate::run(RANDOM_SEEDS.start..RANDOM_SEEDS.start + 8, |_| {});
+        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::SlotMove));
+    }
 }

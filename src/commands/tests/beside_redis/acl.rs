@@ -230,64 +230,6 @@ fn rights(reply: &[u8]) -> Vec<String> {
     words
 }
 
-/// What the two say of a user must be the same, and so must be what the user may do.
-#[test]
-fn permissions_match_redis() {
-    let (mut redis, mut differences) = (Redis::start(), Vec::new());
-    let seed = std::env::var("BESIDE_REDIS_SEED").map_or(0, |seed| seed.parse().unwrap());
-    for seed in seed..seed + USERS {
-        let mut rng = SmallRng::seed_from_u64(seed);
-        let mut node = Node::new();
-        redis.ask(&words("ACL DELUSER ada copy"));
-        let mut rules = Vec::new();
-        for _ in 0..rng.random_range(1..8) {
-            let rule = RULES.choose(&mut rng).unwrap();
-            let mut command = words("ACL SETUSER ada");
-            command.push(rule.as_bytes().to_vec());
-            rules.push(*rule);
-            let (theirs, ours) = (redis.ask(&command), node.ask(0, &command));
-            if theirs != ours {
-                let [theirs, ours] = [theirs, ours].map(|reply| reply.escape_ascii().to_string());
-                differences.push(format!("{rules:?}\n  Redis:  {theirs}\n  kvorum: {ours}"));
-            }
-        }
-        for text in COMMANDS {
-            let mut command = words("ACL DRYRUN ada");
-            command.extend(words(text));
-            let (theirs, ours) = (redis.ask(&command), node.ask(0, &command));
-            if theirs != ours {
-                let [theirs, ours] = [theirs, ours].map(|reply| reply.escape_ascii().to_string());
-                let what = format!("{rules:?} {text}");
-                differences.push(format!("{what}\n  Redis:  {theirs}\n  kvorum: {ours}"));
-            }
-        }
-        // What kvorum shows makes the same user in Redis.
-        let listed = node.ask(0, &words("ACL LIST"));
-        let Some((Value::Array(users), _)) = read_reply(&listed) else { panic!("a list") };
-        let lines = users.iter().map(|line| match line {
-            Value::Bulk(line) => str::from_utf8(line).expect("rules of text"),
-            other => panic!("{other:?}"),
-        });
-        // No rule may have made sense.
-        let Some(line) = lines.filter_map(|line| line.strip_prefix("user ada ")).next() else {
-            continue;
-        };
-        let mut copy = words("ACL SETUSER copy");
-        copy.extend(words(line));
-        assert_eq!(redis.ask(&copy), b"+OK\r\n", "{line}");
-        let [theirs, ours] = ["ada", "copy"].map(|name| {
-            let reply = redis.ask(&words(&format!("ACL GETUSER {name}")));
-            rights(&reply)
-        });
-        if theirs != ours {
-            differences.push(format!("{rules:?}\n  Redis:  {theirs:?}\n  kvorum: {ours:?}"));
-        }
-    }
-    let count = differences.len();
-    differences.truncate(40);
-    assert!(count == 0, "{count} differences\n{}", differences.join("\n"));
-}
-
 #[test]
 fn categories_have_the_commands_that_they_have_in_redis() {
     let (mut redis, mut node) = (Redis::start(), Node::new());
@@ -319,4 +261,68 @@ fn categories_have_the_commands_that_they_have_in_redis() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+mod slow {
+    use super::*;
+
+    /// What the two say of a user must be the same, and so must be what the user may do.
+    #[test]
+    fn permissions_match_redis() {
+        let (mut redis, mut differences) = (Redis::start(), Vec::new());
+        let seed = std::env::var("BESIDE_REDIS_SEED").map_or(0, |seed| seed.parse().unwrap());
+        for seed in seed..seed + USERS {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut node = Node::new();
+            redis.ask(&words("ACL DELUSER ada copy"));
+            let mut rules = Vec::new();
+            for _ in 0..rng.random_range(1..8) {
+                let rule = RULES.choose(&mut rng).unwrap();
+                let mut command = words("ACL SETUSER ada");
+                command.push(rule.as_bytes().to_vec());
+                rules.push(*rule);
+                let (theirs, ours) = (redis.ask(&command), node.ask(0, &command));
+                if theirs != ours {
+                    let [theirs, ours] =
+                        [theirs, ours].map(|reply| reply.escape_ascii().to_string());
+                    differences.push(format!("{rules:?}\n  Redis:  {theirs}\n  kvorum: {ours}"));
+                }
+            }
+            for text in COMMANDS {
+                let mut command = words("ACL DRYRUN ada");
+                command.extend(words(text));
+                let (theirs, ours) = (redis.ask(&command), node.ask(0, &command));
+                if theirs != ours {
+                    let [theirs, ours] =
+                        [theirs, ours].map(|reply| reply.escape_ascii().to_string());
+                    let what = format!("{rules:?} {text}");
+                    differences.push(format!("{what}\n  Redis:  {theirs}\n  kvorum: {ours}"));
+                }
+            }
+            // What kvorum shows makes the same user in Redis.
+            let listed = node.ask(0, &words("ACL LIST"));
+            let Some((Value::Array(users), _)) = read_reply(&listed) else { panic!("a list") };
+            let lines = users.iter().map(|line| match line {
+                Value::Bulk(line) => str::from_utf8(line).expect("rules of text"),
+                other => panic!("{other:?}"),
+            });
+            // No rule may have made sense.
+            let Some(line) = lines.filter_map(|line| line.strip_prefix("user ada ")).next() else {
+                continue;
+            };
+            let mut copy = words("ACL SETUSER copy");
+            copy.extend(words(line));
+            assert_eq!(redis.ask(&copy), b"+OK\r\n", "{line}");
+            let [theirs, ours] = ["ada", "copy"].map(|name| {
+                let reply = redis.ask(&words(&format!("ACL GETUSER {name}")));
+                rights(&reply)
+            });
+            if theirs != ours {
+                differences.push(format!("{rules:?}\n  Redis:  {theirs:?}\n  kvorum: {ours:?}"));
+            }
+        }
+        let count = differences.len();
+        differences.truncate(40);
+        assert!(count == 0, "{count} differences\n{}", differences.join("\n"));
+    }
 }

@@ -99,22 +99,6 @@ fn rings() {
 }
 
 #[test]
-fn searches_and_aggregates() {
-    compare(
-        "searches",
-        &[
-            "ARSET a <index> <slot> <slot> <slot> [<slot>]*",
-            "AROP <key> <index> <index> [SUM|MIN|MAX|AND|OR|XOR|USED|MATCH <slot>]",
-            "AROP a <index> <index> [SUM|MIN|MAX|AND|OR|XOR]",
-            "ARGREP <key> [-|+|<index>] + MATCH <slot> \
-             [EXACT <slot>|NOCASE|AND|OR|LIMIT <integer>]*",
-            "ARGREP a <index> - GLOB <pattern> [MATCH <slot>|NOCASE|AND|WITHVALUES]*",
-            "ARGREP a - + RE <regex> [NOCASE] [WITHVALUES]",
-        ],
-    );
-}
-
-#[test]
 fn payloads_travel_in_both_directions() {
     let Some(program) = program("redis8", "redis-server") else { return };
     let (mut redis, mut node) = (Redis::start_program(&program), Node::new());
@@ -199,4 +183,24 @@ fn the_class_of_their_events_needs_version_9() {
     assert_eq!(node.ask(0, &command), b"+OK\r\n");
     node.model.cluster_version = SHARDS;
     assert!(node.ask(0, &command).starts_with(b"-ERR"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn searches_and_aggregates() {
+        compare(
+            "searches",
+            &[
+                "ARSET a <index> <slot> <slot> <slot> [<slot>]*",
+                "AROP <key> <index> <index> [SUM|MIN|MAX|AND|OR|XOR|USED|MATCH <slot>]",
+                "AROP a <index> <index> [SUM|MIN|MAX|AND|OR|XOR]",
+                "ARGREP <key> [-|+|<index>] + MATCH <slot> \
+                 [EXACT <slot>|NOCASE|AND|OR|LIMIT <integer>]*",
+                "ARGREP a <index> - GLOB <pattern> [MATCH <slot>|NOCASE|AND|WITHVALUES]*",
+                "ARGREP a - + RE <regex> [NOCASE] [WITHVALUES]",
+            ],
+        );
+    }
 }

@@ -195,7 +195,11 @@ fn every_command_and_option_of_redis_works_or_is_named_in_an_error() {
     compare("redis8", "redis-server");
 }
 
-#[test]
-fn every_command_and_option_of_valkey_works_or_is_named_in_an_error() {
-    compare("valkey", "valkey-server");
+mod programs {
+    use super::*;
+
+    #[test]
+    fn every_command_and_option_of_valkey_works_or_is_named_in_an_error() {
+        compare("valkey", "valkey-server");
+    }
 }

@@ -150,28 +150,6 @@ fn small_hashes() {
 }
 
 #[test]
-fn large_hashes() {
-    let patterns = [
-        "HSET <key> <any-name> <any-name> [<any-name> <value>]*",
-        "HSETNX <key> <any-name> <any-name>",
-        "HMGET <key> <any-name> [<any-name>]*",
-        "HDEL <key> <any-name> [<any-name>]*",
-        "HSTRLEN <key> <any-name>",
-        "HINCRBY <key> <any-name> <small>",
-        "HLEN <key>",
-        "HGETALL <key>",
-        "HKEYS <key>",
-        "HVALS <key>",
-        "HSCAN <key> 0 COUNT 10000 MATCH 1*",
-        "HRANDFIELD <key> [<picks>|<picks> WITHVALUES]",
-    ];
-    let set_up = |random: &mut _| {
-        two_keys("HSET", "# v#", &[0, 1, 1, 2, 2, 3, 3, 10, 511, 512, 513], random)
-    };
-    compare_with("large hashes", &patterns, Hooks { set_up, normalize: unordered });
-}
-
-#[test]
 fn hash_counters() {
     let patterns = [
         "HSET a <name> <integer> <name> <float>",
@@ -185,35 +163,61 @@ fn hash_counters() {
     compare_with("hash counters", &patterns, Hooks { set_up, ..Hooks::NONE });
 }
 
-/// Needs Redis 8. Without it, only the recorded replies in `redis8.txt` cover these commands.
-#[test]
-fn field_expiry() {
-    let Some(program) = program("redis8", "redis-server") else { return };
-    let patterns = [
-        "HSET <key> <any-name> <value>",
-        "HINCRBY <key> <name> 1",
-        "HEXPIRE <key> <seconds> [NX|XX|GT|LT]* FIELDS 2 <name> <name>",
-        "HPEXPIRE <key> <milliseconds> FIELDS 1 <name> [NX|XX]",
-        "HEXPIREAT <key> <at> [NX|XX|GT|LT] FIELDS <small> <name> [<name>]*",
-        "HPEXPIREAT <key> <at-ms> [NX|XX|GT|LT] FIELDS 3 <name> <name> <name>",
-        "HTTL <key> FIELDS 4 1 2 x y",
-        "HPTTL <key> FIELDS <small> <name> [<name>]",
-        "HEXPIRETIME <key> FIELDS 4 1 2 x y",
-        "HPEXPIRETIME <key> FIELDS 4 1 2 x y",
-        "HPERSIST <key> FIELDS 2 <name> <name>",
-        "HGETDEL <key> FIELDS 2 <name> <name>",
-        "HGETEX <key> [EX <seconds>|PXAT <at-ms>|PERSIST] FIELDS 2 <name> <name> [PERSIST]",
-        "HGETEX <key> [PX <milliseconds>|EXAT <at>|PERSIST|FIELDS <small> <name>]*",
-        "HSETEX <key> [FNX|FXX] [EX <seconds>|PXAT <at-ms>|KEEPTTL] FIELDS 2 <name> 1 <name> 2",
-        "HSETEX <key> [FNX|FXX|PX <milliseconds>|KEEPTTL]* FIELDS <small> <name> <value>",
-        "HSCAN <key> 0 COUNT 10000 NOVALUES MATCH x",
-        "HLEN <key>",
-    ];
-    let set_up = |random: &mut _| two_keys("HSET", "# #", &[0, 2, 3, 513], random);
-    compare_at(
-        Redis::start_program(&program),
-        "field expiry",
-        &patterns,
-        Hooks { set_up, ..Hooks::NONE },
-    );
+mod slow {
+    use super::*;
+
+    #[test]
+    fn large_hashes() {
+        let patterns = [
+            "HSET <key> <any-name> <any-name> [<any-name> <value>]*",
+            "HSETNX <key> <any-name> <any-name>",
+            "HMGET <key> <any-name> [<any-name>]*",
+            "HDEL <key> <any-name> [<any-name>]*",
+            "HSTRLEN <key> <any-name>",
+            "HINCRBY <key> <any-name> <small>",
+            "HLEN <key>",
+            "HGETALL <key>",
+            "HKEYS <key>",
+            "HVALS <key>",
+            "HSCAN <key> 0 COUNT 10000 MATCH 1*",
+            "HRANDFIELD <key> [<picks>|<picks> WITHVALUES]",
+        ];
+        let set_up = |random: &mut _| {
+            two_keys("HSET", "# v#", &[0, 1, 1, 2, 2, 3, 3, 10, 511, 512, 513], random)
+        };
+        compare_with("large hashes", &patterns, Hooks { set_up, normalize: unordered });
+    }
+
+    /// Needs Redis 8. Without it, only the recorded replies in `redis8.txt` cover these commands.
+    #[test]
+    fn field_expiry() {
+        let Some(program) = program("redis8", "redis-server") else { return };
+        let patterns = [
+            "HSET <key> <any-name> <value>",
+            "HINCRBY <key> <name> 1",
+            "HEXPIRE <key> <seconds> [NX|XX|GT|LT]* FIELDS 2 <name> <name>",
+            "HPEXPIRE <key> <milliseconds> FIELDS 1 <name> [NX|XX]",
+            "HEXPIREAT <key> <at> [NX|XX|GT|LT] FIELDS <small> <name> [<name>]*",
+            "HPEXPIREAT <key> <at-ms> [NX|XX|GT|LT] FIELDS 3 <name> <name> <name>",
+            "HTTL <key> FIELDS 4 1 2 x y",
+            "HPTTL <key> FIELDS <small> <name> [<name>]",
+            "HEXPIRETIME <key> FIELDS 4 1 2 x y",
+            "HPEXPIRETIME <key> FIELDS 4 1 2 x y",
+            "HPERSIST <key> FIELDS 2 <name> <name>",
+            "HGETDEL <key> FIELDS 2 <name> <name>",
+            "HGETEX <key> [EX <seconds>|PXAT <at-ms>|PERSIST] FIELDS 2 <name> <name> [PERSIST]",
+            "HGETEX <key> [PX <milliseconds>|EXAT <at>|PERSIST|FIELDS <small> <name>]*",
+            "HSETEX <key> [FNX|FXX] [EX <seconds>|PXAT <at-ms>|KEEPTTL] FIELDS 2 <name> 1 <name> 2",
+            "HSETEX <key> [FNX|FXX|PX <milliseconds>|KEEPTTL]* FIELDS <small> <name> <value>",
+            "HSCAN <key> 0 COUNT 10000 NOVALUES MATCH x",
+            "HLEN <key>",
+        ];
+        let set_up = |random: &mut _| two_keys("HSET", "# #", &[0, 2, 3, 513], random);
+        compare_at(
+            Redis::start_program(&program),
+            "field expiry",
+            &patterns,
+            Hooks { set_up, ..Hooks::NONE },
+        );
+    }
 }

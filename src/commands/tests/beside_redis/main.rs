@@ -255,33 +255,6 @@ fn transactions() {
     compare("transactions", TRANSACTIONS);
 }
 
-/// Whatever their words, commands answer, and with one reply.
-#[test]
-fn no_command_fails_whatever_the_number_of_its_words() {
-    const WORDS: [&str; 16] = [
-        "a", "1", "0", "-1", "", "x", "GET", "u8", "EX", "b", "100", "REPLACE", "DB", "MATCH",
-        "BIT", "COUNT",
-    ];
-    let mut node = Node::new();
-    let list = node.ask(0, &["COMMAND".into(), "LIST".into()]);
-    let Some((Value::Array(names), b"")) = read_reply(&list) else { panic!("no array") };
-    for name in names {
-        let Value::Bulk(name) = name else { panic!("{name:?}") };
-        let name: Command = name.split(|byte| *byte == b'|').map(<[u8]>::to_vec).collect();
-        if name[0].starts_with(b"wait") || name.ends_with(&[b"reply".to_vec()]) {
-            continue;
-        }
-        for (count, first) in (0..8).flat_map(|count| (0..16).map(move |first| (count, first))) {
-            let words = (0..count).map(|at| WORDS[(first + 5 * at) % 16].into());
-            let command: Command = name.iter().cloned().chain(words).collect();
-            let mut node = Node::new();
-            node.ask(0, &["SET".into(), "a".into(), "12".into()]);
-            let reply = node.ask(0, &command);
-            assert!(is_answered(&command, &reply), "{}", shown(&command));
-        }
-    }
-}
-
 #[test]
 fn deadlines_of_one_duration_are_compared_as_in_redis() {
     let commands = ["SET k v EX 1000", "EXPIRE k 1000 gt", "EXPIRE k 1000 LT"].repeat(100);
@@ -537,4 +510,36 @@ fn shown(command: &[Vec<u8>]) -> String {
         len => format!("<{len} bytes>"),
     });
     words.collect::<Vec<_>>().join(" ")
+}
+
+mod slow {
+    use super::*;
+
+    /// Whatever their words, commands answer, and with one reply.
+    #[test]
+    fn no_command_fails_whatever_the_number_of_its_words() {
+        const WORDS: [&str; 16] = [
+            "a", "1", "0", "-1", "", "x", "GET", "u8", "EX", "b", "100", "REPLACE", "DB", "MATCH",
+            "BIT", "COUNT",
+        ];
+        let mut node = Node::new();
+        let list = node.ask(0, &["COMMAND".into(), "LIST".into()]);
+        let Some((Value::Array(names), b"")) = read_reply(&list) else { panic!("no array") };
+        for name in names {
+            let Value::Bulk(name) = name else { panic!("{name:?}") };
+            let name: Command = name.split(|byte| *byte == b'|').map(<[u8]>::to_vec).collect();
+            if name[0].starts_with(b"wait") || name.ends_with(&[b"reply".to_vec()]) {
+                continue;
+            }
+            for (count, first) in (0..8).flat_map(|count| (0..16).map(move |first| (count, first)))
+            {
+                let words = (0..count).map(|at| WORDS[(first + 5 * at) % 16].into());
+                let command: Command = name.iter().cloned().chain(words).collect();
+                let mut node = Node::new();
+                node.ask(0, &["SET".into(), "a".into(), "12".into()]);
+                let reply = node.ask(0, &command);
+                assert!(is_answered(&command, &reply), "{}", shown(&command));
+            }
+        }
+    }
 }

@@ -75,18 +75,6 @@ fn new_commands_are_described_as_in_redis() {
 }
 
 #[test]
-fn sorted_sets_are_scanned_without_scores_as_in_valkey() {
-    let Some(program) = program("valkey", "valkey-server") else { return };
-    let commands = "ZSCAN z 0 NOSCORES; ZADD z 1 a 2 b 3 ab; ZSCAN z 0 noscores; ZSCAN z 0; \
-        ZSCAN z 0 NOSCORES MATCH a* NOSCORES; ZSCAN z 0 MATCH NOSCORES; ZSCAN z 0 NOVALUES";
-    let commands: Vec<_> = commands.split("; ").map(words).collect();
-    let mut valkey = Redis::start_program(&program);
-    if let Some(found) = difference(&mut valkey, "3", &commands, Hooks::NONE) {
-        panic!("{}\n{found}", shown(&found.command));
-    }
-}
-
-#[test]
 fn a_batch_has_its_order_in_the_reply_and_in_the_destination() {
     for (options, moved, other, same) in [
         ("LEFT LEFT COUNT 2 OBO", "b a", "b a x", "b a c d"),
@@ -156,4 +144,20 @@ fn unions_and_differences_are_counted_up_to_a_limit() {
         SDIFFCARD 2 a b APPROX => ERR syntax error
         SDIFFCARD 3 a b => ERR Number of keys can't be greater than number of args";
     check(&mut Node::new(), NOW_MS, transcript);
+}
+
+mod programs {
+    use super::*;
+
+    #[test]
+    fn sorted_sets_are_scanned_without_scores_as_in_valkey() {
+        let Some(program) = program("valkey", "valkey-server") else { return };
+        let commands = "ZSCAN z 0 NOSCORES; ZADD z 1 a 2 b 3 ab; ZSCAN z 0 noscores; ZSCAN z 0; \
+            ZSCAN z 0 NOSCORES MATCH a* NOSCORES; ZSCAN z 0 MATCH NOSCORES; ZSCAN z 0 NOVALUES";
+        let commands: Vec<_> = commands.split("; ").map(words).collect();
+        let mut valkey = Redis::start_program(&program);
+        if let Some(found) = difference(&mut valkey, "3", &commands, Hooks::NONE) {
+            panic!("{}\n{found}", shown(&found.command));
+        }
+    }
 }

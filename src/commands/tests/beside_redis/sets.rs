@@ -7,78 +7,12 @@ use crate::node::Node;
 use crate::table::names;
 use crate::{Hooks, compare_with, words};
 
-#[test]
-fn sets() {
-    let patterns = [
-        "SADD <key> <any-name> [<any-name>|<set-integer>]*",
-        "SREM <key> <any-name> [<any-name>]*",
-        "SISMEMBER <key> <any-name>",
-        "SMISMEMBER <key> <any-name> [<any-name>]*",
-        "SMEMBERS <key>",
-        "SCARD <key>",
-        "SMOVE <key> <key> <any-name>",
-        "SINTER <key> [<key>]*",
-        "SUNION <key> [<key>]*",
-        "SDIFF <key> [<key>]*",
-        "SINTERSTORE <key> <key> [<key>]*",
-        "SUNIONSTORE <key> <key> [<key>]*",
-        "SDIFFSTORE <key> <key> [<key>]*",
-        "SINTERCARD 2 <key> <key> [LIMIT <integer>]*",
-        "SINTERCARD <integer> <key> [<key>]*",
-        "SSCAN <key> 0 COUNT 10000 MATCH 1*",
-        "SRANDMEMBER <key> [<picks>]",
-        "EXPIRE <key> 1000",
-        "TTL <key>",
-    ];
-    let set_up =
-        |random: &mut _| two_keys("SADD", "#", &[0, 1, 2, 3, 127, 128, 129, 511, 512, 513], random);
-    compare_with("sets", &patterns, Hooks { set_up, normalize: unordered });
-}
-
-/// Small sets of integers are sorted, so their replies are compared exactly.
-#[test]
-fn sets_of_integers() {
-    let patterns = [
-        "SREM <key> <set-integer> [<set-integer>]*",
-        "SMOVE <key> <key> <set-integer>",
-        "SMEMBERS <key>",
-        "SINTER <key> [<key>]*",
-        "SUNION <key> [<key>]*",
-        "SDIFF <key> [<key>]*",
-        "SINTERSTORE <key> <key> [<key>]*",
-        "SUNIONSTORE <key> <key> [<key>]*",
-        "SDIFFSTORE <key> <key> [<key>]*",
-        "SSCAN <key> <cursor> [MATCH <pattern>|MATCH 1*|COUNT <integer>|TYPE set]*",
-    ];
-    // SADD is not among the patterns, because a generated mistake could add another word.
-    let set_up = |random: &mut _| {
-        let mut commands = two_keys("SADD", "#", &[0, 1, 3, 12, 200], random);
-        for key in ["a", "a", "a", "b", "b", "c", "c", "c"] {
-            commands.push(vec!["SADD".into(), key.into(), drawn("<set-integer>", random).unwrap()]);
-        }
-        commands
-    };
-    compare_with("sets of integers", &patterns, Hooks { set_up, ..Hooks::NONE });
-}
-
 /// The two sides pop different members, so only sizes are compared.
 #[test]
 fn random_pops() {
     let patterns = ["SPOP <key> [<picks>]", "SPOP <key>", "SCARD <key>", "EXISTS <key>"];
     let set_up = |random: &mut _| two_keys("SADD", "m#", &[0, 1, 2, 8, 129, 205], random);
     compare_with("random pops", &patterns, Hooks { set_up, normalize: unordered });
-}
-
-#[test]
-fn samples_of_sorted_sets() {
-    let patterns = [
-        "ZRANDMEMBER <key> [<picks>|<picks> WITHSCORES]",
-        "ZSCAN <key> 0 COUNT 10000 MATCH 1*",
-        "ZSCAN c <cursor> [MATCH <pattern>|COUNT <integer>]*",
-        "ZADD c <small> <name> [-inf <name>|0.25 <name>]",
-    ];
-    let set_up = |random: &mut _| two_keys("ZADD", "#.5 #", &[0, 1, 3, 128, 129], random);
-    compare_with("samples of sorted sets", &patterns, Hooks { set_up, normalize: unordered });
 }
 
 /// The command that fills each type, and the spelling of an element.
@@ -197,4 +131,79 @@ fn an_operation_on_too_many_members_is_refused() {
     assert_eq!(node.ask(0, &filled("SINTERCARD 1100", "s", 1100)), b":32768\r\n");
     let limited = [filled("SINTERCARD 1100", "k#", 1100), words("LIMIT 5")].concat();
     assert_eq!(node.ask(0, &limited), b":5\r\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn sets() {
+        let patterns = [
+            "SADD <key> <any-name> [<any-name>|<set-integer>]*",
+            "SREM <key> <any-name> [<any-name>]*",
+            "SISMEMBER <key> <any-name>",
+            "SMISMEMBER <key> <any-name> [<any-name>]*",
+            "SMEMBERS <key>",
+            "SCARD <key>",
+            "SMOVE <key> <key> <any-name>",
+            "SINTER <key> [<key>]*",
+            "SUNION <key> [<key>]*",
+            "SDIFF <key> [<key>]*",
+            "SINTERSTORE <key> <key> [<key>]*",
+            "SUNIONSTORE <key> <key> [<key>]*",
+            "SDIFFSTORE <key> <key> [<key>]*",
+            "SINTERCARD 2 <key> <key> [LIMIT <integer>]*",
+            "SINTERCARD <integer> <key> [<key>]*",
+            "SSCAN <key> 0 COUNT 10000 MATCH 1*",
+            "SRANDMEMBER <key> [<picks>]",
+            "EXPIRE <key> 1000",
+            "TTL <key>",
+        ];
+        let set_up = |random: &mut _| {
+            two_keys("SADD", "#", &[0, 1, 2, 3, 127, 128, 129, 511, 512, 513], random)
+        };
+        compare_with("sets", &patterns, Hooks { set_up, normalize: unordered });
+    }
+
+    /// Small sets of integers are sorted, so their replies are compared exactly.
+    #[test]
+    fn sets_of_integers() {
+        let patterns = [
+            "SREM <key> <set-integer> [<set-integer>]*",
+            "SMOVE <key> <key> <set-integer>",
+            "SMEMBERS <key>",
+            "SINTER <key> [<key>]*",
+            "SUNION <key> [<key>]*",
+            "SDIFF <key> [<key>]*",
+            "SINTERSTORE <key> <key> [<key>]*",
+            "SUNIONSTORE <key> <key> [<key>]*",
+            "SDIFFSTORE <key> <key> [<key>]*",
+            "SSCAN <key> <cursor> [MATCH <pattern>|MATCH 1*|COUNT <integer>|TYPE set]*",
+        ];
+        // SADD is not among the patterns, because a generated mistake could add another word.
+        let set_up = |random: &mut _| {
+            let mut commands = two_keys("SADD", "#", &[0, 1, 3, 12, 200], random);
+            for key in ["a", "a", "a", "b", "b", "c", "c", "c"] {
+                commands.push(vec![
+                    "SADD".into(),
+                    key.into(),
+                    drawn("<set-integer>", random).unwrap(),
+                ]);
+            }
+            commands
+        };
+        compare_with("sets of integers", &patterns, Hooks { set_up, ..Hooks::NONE });
+    }
+
+    #[test]
+    fn samples_of_sorted_sets() {
+        let patterns = [
+            "ZRANDMEMBER <key> [<picks>|<picks> WITHSCORES]",
+            "ZSCAN <key> 0 COUNT 10000 MATCH 1*",
+            "ZSCAN c <cursor> [MATCH <pattern>|COUNT <integer>]*",
+            "ZADD c <small> <name> [-inf <name>|0.25 <name>]",
+        ];
+        let set_up = |random: &mut _| two_keys("ZADD", "#.5 #", &[0, 1, 3, 128, 129], random);
+        compare_with("samples of sorted sets", &patterns, Hooks { set_up, normalize: unordered });
+    }
 }

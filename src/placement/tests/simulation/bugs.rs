@@ -79,10 +79,14 @@ fn members(plan: &mut Plan) -> impl Iterator<Item = &mut Member> {
     plan.placement.groups.iter_mut().flat_map(|it| &mut it.members)
 }
 
-#[test]
-fn the_simulation_finds_each_injected_bug() {
-    for (violation, bug) in BUGS {
-        let mut failures = (0..100).filter_map(|seed| faults::run(seed, bug).err());
-        assert!(failures.any(|it| it.contains(violation)), "not found: {violation}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_simulation_finds_each_injected_bug() {
+        for (violation, bug) in BUGS {
+            let mut failures = (0..100).filter_map(|seed| faults::run(seed, bug).err());
+            assert!(failures.any(|it| it.contains(violation)), "not found: {violation}");
+        }
     }
 }

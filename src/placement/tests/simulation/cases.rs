@@ -182,27 +182,6 @@ fn limit(world: &mut World, free: std::ops::Range<u64>) {
 }
 
 #[test]
-fn a_removal_from_nearly_full_machines_is_refused_or_completes() {
-    let mut world = settled(&[0; 6], 12, 3);
-    let (store, mut accepted, mut has_risk) = (world.store.clone(), 0, false);
-    for round in 0..crate::seeds() {
-        (world.store, world.trouble) = (store.clone(), 0.0);
-        let ids = (1..=6).sample(&mut world.random, 1 + usize::from(round % 2 == 1));
-        limit(&mut world, GIB..3 * GIB * ids.len() as u64);
-        if let Err(refusal) = world.request(&Request::Remove(ids.clone())) {
-            assert!(refusal.contains("too little memory"), "{refusal}");
-            has_risk |= refusal.contains("would stall the removal");
-            continue;
-        }
-        (accepted, world.trouble) = (accepted + 1, 0.3);
-        world.settle();
-        assert_eq!(world.store.placement.removed.len(), ids.len(), "round {round} stalls");
-    }
-    assert!(has_risk, "no removal is refused for the order of its moves");
-    assert!(accepted > crate::seeds() / 5, "only {accepted} removals are accepted");
-}
-
-#[test]
 fn a_removal_that_the_data_outgrows_names_its_remedies() {
     let mut world = settled(&[0; 4], 5, 3);
     limit(&mut world, 4 * GIB..5 * GIB);
@@ -229,4 +208,31 @@ fn the_forecast_of_a_replaced_member_expects_its_machine_to_run() {
     let (placement, survey) = world.observe();
     let (_, forecast) = Request::ReplaceMember(3, 1).check(&placement, &survey).unwrap();
     assert_eq!(forecast.placement.groups[0].voters().count(), 3);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_removal_from_nearly_full_machines_is_refused_or_completes() {
+        let mut world = settled(&[0; 6], 12, 3);
+        let (store, mut accepted, mut has_risk) = (world.store.clone(), 0, false);
+        for round in 0..crate::seeds() {
+            world.store = store.clone();
+            world.trouble = 0.0;
+            let ids = (1..=6).sample(&mut world.random, 1 + usize::from(round % 2 == 1));
+            limit(&mut world, GIB..3 * GIB * ids.len() as u64);
+            if let Err(refusal) = world.request(&Request::Remove(ids.clone())) {
+                assert!(refusal.contains("too little memory"), "{refusal}");
+                has_risk |= refusal.contains("would stall the removal");
+                continue;
+            }
+            accepted += 1;
+            world.trouble = 0.3;
+            world.settle();
+            assert_eq!(world.store.placement.removed.len(), ids.len(), "round {round} stalls");
+        }
+        assert!(has_risk, "no removal is refused for the order of its moves");
+        assert!(accepted > crate::seeds() / 5, "only {accepted} removals are accepted");
+    }
 }

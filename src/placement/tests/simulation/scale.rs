@@ -53,33 +53,38 @@ fn complete(world: &mut World, request: &Request) -> Cost {
     cost
 }
 
-#[test]
-fn adding_a_machine_and_losing_a_zone_move_little_more_than_the_minimum() {
-    let policy = policy(300, 3);
-    let mut world = World::new(0, (1..=100).map(|id| machine(id, id % 3, &policy)));
-    world.settle();
-    checks::settled(&mut world);
-    print_times(&mut world);
-    let start = world.store.clone();
-    let (root, total) = (start.bytes[&ROOT], start.bytes.values().sum::<u64>());
+mod slow {
+    use super::*;
 
-    // A zone has one copy of each group, and the new machine is the 34th of its zone. A move is an
-    // addition, a promotion and a removal. The root only adds a learner.
-    let cost = complete(&mut world, &Request::Add(machine(101, 2, &policy)));
-    let least = Cost { changes: 299 / 34 * 3 + 1, transfers: 300 / 101, bytes: total / 34 + root };
-    println!("add a machine: {cost:?}, for an equal share: {least:?}");
-    assert!(cost.bytes <= least.bytes * 5 / 4 && cost.changes <= least.changes * 2);
-    assert!(cost.transfers <= least.transfers * 3);
-    let (placement, survey) = world.observe();
-    assert!(checks::bytes_on(&placement, &survey, 101) >= least.bytes * 4 / 5);
+    #[test]
+    fn adding_a_machine_and_losing_a_zone_move_little_more_than_the_minimum() {
+        let policy = policy(300, 3);
+        let mut world = World::new(0, (1..=100).map(|id| machine(id, id % 3, &policy)));
+        world.settle();
+        checks::settled(&mut world);
+        print_times(&mut world);
+        let start = world.store.clone();
+        let (root, total) = (start.bytes[&ROOT], start.bytes.values().sum::<u64>());
 
-    // The root promotes a learner and removes 33 members.
-    world.store = start;
-    let lost = Vec::from_iter((3..=100).step_by(3));
-    lost.iter().for_each(|id| world.host(*id).is_up = false);
-    let cost = complete(&mut world, &Request::Remove(lost));
-    let least = Cost { changes: 299 * 3 + 1 + 33, transfers: 0, bytes: total - root };
-    println!("lose a zone: {cost:?}, at least: {least:?}");
-    assert!(cost.bytes <= least.bytes * 51 / 50 && cost.changes <= least.changes * 51 / 50);
-    assert!(cost.transfers <= 50);
+        // A zone has one copy of each group, and the new machine is the 34th of its zone. A move is
+        // an addition, a promotion and a removal. The root only adds a learner.
+        let cost = complete(&mut world, &Request::Add(machine(101, 2, &policy)));
+        let least =
+            Cost { changes: 299 / 34 * 3 + 1, transfers: 300 / 101, bytes: total / 34 + root };
+        println!("add a machine: {cost:?}, for an equal share: {least:?}");
+        assert!(cost.bytes <= least.bytes * 5 / 4 && cost.changes <= least.changes * 2);
+        assert!(cost.transfers <= least.transfers * 3);
+        let (placement, survey) = world.observe();
+        assert!(checks::bytes_on(&placement, &survey, 101) >= least.bytes * 4 / 5);
+
+        // The root promotes a learner and removes 33 members.
+        world.store = start;
+        let lost = Vec::from_iter((3..=100).step_by(3));
+        lost.iter().for_each(|id| world.host(*id).is_up = false);
+        let cost = complete(&mut world, &Request::Remove(lost));
+        let least = Cost { changes: 299 * 3 + 1 + 33, transfers: 0, bytes: total - root };
+        println!("lose a zone: {cost:?}, at least: {least:?}");
+        assert!(cost.bytes <= least.bytes * 51 / 50 && cost.changes <= least.changes * 51 / 50);
+        assert!(cost.transfers <= 50);
+    }
 }

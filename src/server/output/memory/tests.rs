@@ -222,24 +222,28 @@ fn a_shutdown_ends_the_wait() {
     assert_eq!((woken, model.memory.get(1).grant), (vec![1], Grant::TimedOut));
 }
 
-#[test]
-fn random_responses_complete_within_the_limit() {
-    for mut rng in (0..200).map(StdRng::seed_from_u64) {
-        let sizes = Vec::from_iter((0..8).map(|_| rng.random_range(1..=60)));
-        let stall = rng.random_range(0..240)..rng.random_range(2900..4000);
-        let mut model = Model { stall, ..Model::new(&sizes, rng.random_range(50 << 10..MIB)) };
-        for (ticket, size) in (0..).zip(&sizes) {
-            // An estimate may be missing, too low or too high.
-            if let halves @ 1.. = rng.random_range(0..4) {
-                model.memory.estimate(ticket, size * MIB / 2 * halves);
-            }
-        }
+mod slow {
+    use super::*;
 
-        model.memory.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
-        let completed = (0..20).flat_map(|_| {
-            model.evict(rng.random_range(0..60));
-            model.run(1000).0
-        });
-        assert_eq!(completed.count(), sizes.len(), "{sizes:?}");
+    #[test]
+    fn random_responses_complete_within_the_limit() {
+        for mut rng in (0..200).map(StdRng::seed_from_u64) {
+            let sizes = Vec::from_iter((0..8).map(|_| rng.random_range(1..=60)));
+            let stall = rng.random_range(0..240)..rng.random_range(2900..4000);
+            let mut model = Model { stall, ..Model::new(&sizes, rng.random_range(50 << 10..MIB)) };
+            for (ticket, size) in (0..).zip(&sizes) {
+                // An estimate may be missing, too low or too high.
+                if let halves @ 1.. = rng.random_range(0..4) {
+                    model.memory.estimate(ticket, size * MIB / 2 * halves);
+                }
+            }
+
+            model.memory.element_bytes_max = rng.random_range(0..3) * 6 * MIB;
+            let completed = (0..20).flat_map(|_| {
+                model.evict(rng.random_range(0..60));
+                model.run(1000).0
+            });
+            assert_eq!(completed.count(), sizes.len(), "{sizes:?}");
+        }
     }
 }

@@ -118,29 +118,35 @@ fn the_largest_element_can_be_popped_in_a_session() {
     assert!(replica.run(next(name), "LPOP large").len() > element.len());
 }
 
-#[test]
-fn a_pop_over_a_limit_removes_nothing() {
-    let mut replica = Replica::new(STREAMS);
-    let element = vec![b'x'; 16 << 20];
-    replica.call(None, &[b"RPUSH", b"large", &element, &element]);
-    replica.run(None, "RPUSH small a");
-    let (rotate, name) = ("LMOVE large large LEFT RIGHT", replica.open(1));
-    assert_eq!(replica.run(name, "LPOP large 2"), OLD_ONE.1);
-    let holders: Vec<_> = (0..15).map(|_| replica.open(1)).collect();
-    holders.iter().for_each(|holder| assert!(replica.run(*holder, rotate).len() > element.len()));
+mod slow {
+    use super::*;
 
-    let name = next(name);
-    assert_eq!(replica.run(name, "LPOP large"), NO_SPACE);
-    assert!(replica.run(holders[0], rotate).len() > element.len(), "no reply is evicted");
-    assert_eq!(replica.run(next(holders[0]), "LPOP small"), b"$1\r\na\r\n");
-    assert_eq!(replica.run(name, "LPOP large"), NO_SPACE, "a refusal is final");
-    assert_eq!(replica.run(None, "LLEN large"), b":2\r\n");
-    assert!(replica.run(next(name), "LPOP large").len() > element.len());
+    #[test]
+    fn a_pop_over_a_limit_removes_nothing() {
+        let mut replica = Replica::new(STREAMS);
+        let element = vec![b'x'; 16 << 20];
+        replica.call(None, &[b"RPUSH", b"large", &element, &element]);
+        replica.run(None, "RPUSH small a");
+        let (rotate, name) = ("LMOVE large large LEFT RIGHT", replica.open(1));
+        assert_eq!(replica.run(name, "LPOP large 2"), OLD_ONE.1);
+        let holders: Vec<_> = (0..15).map(|_| replica.open(1)).collect();
+        holders
+            .iter()
+            .for_each(|holder| assert!(replica.run(*holder, rotate).len() > element.len()));
 
-    // Expired sessions release their replies, even if no session is opened.
-    replica.time.0 += SESSION_IDLE_MAX_MS;
-    let name = replica.open(1);
-    replica.time.0 += 1;
-    assert!(replica.run(name, "LPOP large").len() > element.len());
-    assert_eq!(replica.state.sessions.len(), 1);
+        let name = next(name);
+        assert_eq!(replica.run(name, "LPOP large"), NO_SPACE);
+        assert!(replica.run(holders[0], rotate).len() > element.len(), "no reply is evicted");
+        assert_eq!(replica.run(next(holders[0]), "LPOP small"), b"$1\r\na\r\n");
+        assert_eq!(replica.run(name, "LPOP large"), NO_SPACE, "a refusal is final");
+        assert_eq!(replica.run(None, "LLEN large"), b":2\r\n");
+        assert!(replica.run(next(name), "LPOP large").len() > element.len());
+
+        // Expired sessions release their replies, even if no session is opened.
+        replica.time.0 += SESSION_IDLE_MAX_MS;
+        let name = replica.open(1);
+        replica.time.0 += 1;
+        assert!(replica.run(name, "LPOP large").len() > element.len());
+        assert_eq!(replica.state.sessions.len(), 1);
+    }
 }

@@ -152,36 +152,6 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-proptest! {
-    #[test]
-    fn a_walk_yields_every_session_once_as_of_the_cut(
-        windows in proptest::collection::vec(1..=16u32, 0..12),
-        steps in proptest::collection::vec(step(), 0..200),
-    ) {
-        let mut walked = Walked::new(BOUNDS);
-        windows.into_iter().for_each(|window| walked.open(window));
-        walked.begin();
-        for step in steps {
-            match step {
-                Step::Open { window } => walked.open(window),
-                Step::Write { back, sequence } => walked.write(back, sequence),
-                Step::WriteRun { back, sequence, count } => {
-                    let run = sequence..sequence.saturating_add(count);
-                    run.for_each(|sequence| walked.write(back, sequence));
-                }
-                Step::Later { ms } => walked.time.0 += ms,
-                Step::Slice { slots_max, bytes_max } => walked.slice(slots_max, bytes_max),
-                Step::Begin => {
-                    walked.end();
-                    walked.begin();
-                }
-            }
-            check_bytes(&walked.sessions);
-        }
-        walked.end();
-    }
-}
-
 #[test]
 fn an_aborted_walk_leaves_nothing() {
     let mut walked = Walked::new(BOUNDS);
@@ -245,4 +215,38 @@ fn a_walk_skips_a_reused_position() {
     }
     walked.end();
     assert_eq!(walked.found.len(), 2);
+}
+
+mod slow {
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_walk_yields_every_session_once_as_of_the_cut(
+            windows in proptest::collection::vec(1..=16u32, 0..12),
+            steps in proptest::collection::vec(step(), 0..200),
+        ) {
+            let mut walked = Walked::new(BOUNDS);
+            windows.into_iter().for_each(|window| walked.open(window));
+            walked.begin();
+            for step in steps {
+                match step {
+                    Step::Open { window } => walked.open(window),
+                    Step::Write { back, sequence } => walked.write(back, sequence),
+                    Step::WriteRun { back, sequence, count } => {
+                        let run = sequence..sequence.saturating_add(count);
+                        run.for_each(|sequence| walked.write(back, sequence));
+                    }
+                    Step::Later { ms } => walked.time.0 += ms,
+                    Step::Slice { slots_max, bytes_max } => walked.slice(slots_max, bytes_max),
+                    Step::Begin => {
+                        walked.end();
+                        walked.begin();
+                    }
+                }
+                check_bytes(&walked.sessions);
+            }
+            walked.end();
+        }
+    }
 }

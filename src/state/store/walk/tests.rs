@@ -182,43 +182,6 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-proptest! {
-    #[test]
-    fn a_walk_yields_every_item_of_the_cut_once_and_nothing_newer(
-        filled in 0..=FILLED.len() * KEYS_PER_BUCKET,
-        steps in proptest::collection::vec(step(), 0..200),
-    ) {
-        let mut walked = Walked::new();
-        for at in 0..filled {
-            walked.set(&KEYS[at * 7 % KEYS.len()], 5);
-        }
-        walked.begin();
-        let run = |key: usize, count: usize| &KEYS[key..KEYS.len().min(key + count)];
-        for step in steps {
-            match step {
-                Step::Set { key, value_len } => walked.set(&KEYS[key], value_len),
-                Step::Delete { key } => walked.delete(&KEYS[key]),
-                Step::SetRun { key, count } => {
-                    run(key, count).iter().for_each(|key| walked.set(key, 5));
-                }
-                Step::PutRun { key, count } => {
-                    run(key, count).iter().for_each(|key| walked.put(key, 5));
-                }
-                Step::DeleteRun { key, count } => {
-                    run(key, count).iter().for_each(|key| walked.delete(key));
-                }
-                Step::Slice { cells_max, bytes_max } => walked.slice(cells_max, bytes_max),
-                Step::TakeStrays => walked.take_strays(),
-                Step::End => {
-                    walked.end();
-                    walked.begin();
-                }
-            }
-        }
-        walked.end();
-    }
-}
-
 /// Returns the position of a key's item.
 fn cell_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
     let hash = store.table.hash(key);
@@ -250,25 +213,6 @@ fn no_item_moves_unless_its_table_grows() {
         assert_eq!(places(&walked), before);
         walked.end();
     }
-}
-
-#[test]
-fn growing_the_current_bucket_saves_its_unvisited_items() {
-    let keys = &KEYS[..KEYS_PER_BUCKET];
-    let mut walked = Walked::new();
-    let mut grown = 0;
-    for (count, key) in keys.iter().enumerate() {
-        let cells = walked.store.table.buckets[0].cells();
-        walked.begin();
-        walked.slice(count / 2 + 1, usize::MAX);
-        walked.set(key, 9);
-        if walked.store.table.buckets[0].cells() > cells && count > 3 {
-            assert!(walked.store.stray_bytes() > 0);
-            grown += 1;
-        }
-        walked.end();
-    }
-    assert!(grown >= 4, "{grown}");
 }
 
 #[test]
@@ -318,4 +262,64 @@ fn strays_are_returned_in_pieces_that_are_all_counted() {
     }
     assert_eq!(pieces, [2, 1, 1, 3]);
     walked.end();
+}
+
+mod slow {
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_walk_yields_every_item_of_the_cut_once_and_nothing_newer(
+            filled in 0..=FILLED.len() * KEYS_PER_BUCKET,
+            steps in proptest::collection::vec(step(), 0..200),
+        ) {
+            let mut walked = Walked::new();
+            for at in 0..filled {
+                walked.set(&KEYS[at * 7 % KEYS.len()], 5);
+            }
+            walked.begin();
+            let run = |key: usize, count: usize| &KEYS[key..KEYS.len().min(key + count)];
+            for step in steps {
+                match step {
+                    Step::Set { key, value_len } => walked.set(&KEYS[key], value_len),
+                    Step::Delete { key } => walked.delete(&KEYS[key]),
+                    Step::SetRun { key, count } => {
+                        run(key, count).iter().for_each(|key| walked.set(key, 5));
+                    }
+                    Step::PutRun { key, count } => {
+                        run(key, count).iter().for_each(|key| walked.put(key, 5));
+                    }
+                    Step::DeleteRun { key, count } => {
+                        run(key, count).iter().for_each(|key| walked.delete(key));
+                    }
+                    Step::Slice { cells_max, bytes_max } => walked.slice(cells_max, bytes_max),
+                    Step::TakeStrays => walked.take_strays(),
+                    Step::End => {
+                        walked.end();
+                        walked.begin();
+                    }
+                }
+            }
+            walked.end();
+        }
+    }
+
+    #[test]
+    fn growing_the_current_bucket_saves_its_unvisited_items() {
+        let keys = &KEYS[..KEYS_PER_BUCKET];
+        let mut walked = Walked::new();
+        let mut grown = 0;
+        for (count, key) in keys.iter().enumerate() {
+            let cells = walked.store.table.buckets[0].cells();
+            walked.begin();
+            walked.slice(count / 2 + 1, usize::MAX);
+            walked.set(key, 9);
+            if walked.store.table.buckets[0].cells() > cells && count > 3 {
+                assert!(walked.store.stray_bytes() > 0);
+                grown += 1;
+            }
+            walked.end();
+        }
+        assert!(grown >= 4, "{grown}");
+    }
 }

@@ -87,14 +87,6 @@ fn limits_are_named() {
 }
 
 #[test]
-fn a_payload_over_the_reply_limit_is_refused() {
-    let (mut node, element) = (Node::new(), vec![0; 16 << 20]);
-    node.fill(&vec![with_payload("RPUSH k #", &element); 8]);
-    let reply = node.send(&words("DUMP k"));
-    assert_eq!(reply, b"-ERR the reply is over the limit of 134217728 bytes\r\n");
-}
-
-#[test]
 fn function_payloads_have_limits_from_version_6() {
     let huge = [&[245][..], &compressed((64 << 20) + 1)].concat();
     for (payload, before, after) in [
@@ -132,38 +124,51 @@ fn a_script_is_charged_for_the_decoded_size() {
     }
 }
 
-/// A mutated payload is rejected, or yields a value that kvorum and Redis can both restore.
-#[test]
-fn mutated_payloads_are_rejected_or_valid() {
-    let (mut random, mut redis) = (SmallRng::seed_from_u64(1), strict(Redis::start()));
-    let (mut node, mut accepted) = (Node::new(), 0);
-    for (name, _, payload) in recorded() {
-        for _ in 0..1000 {
-            let mut content = payload[..payload.len() - 10].to_vec();
-            for _ in 0..random.random_range(1..=3) {
-                let at = random.random_range(0..content.len());
-                match random.random_range(0..8) {
-                    0 => _ = content.remove(at),
-                    1 => content.insert(at, random.random()),
-                    2..4 => {
-                        content[at] = *[0, 1, 0x7f, 0x80, 0xc3, 0xff].choose(&mut random).unwrap()
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_payload_over_the_reply_limit_is_refused() {
+        let (mut node, element) = (Node::new(), vec![0; 16 << 20]);
+        node.fill(&vec![with_payload("RPUSH k #", &element); 8]);
+        let reply = node.send(&words("DUMP k"));
+        assert_eq!(reply, b"-ERR the reply is over the limit of 134217728 bytes\r\n");
+    }
+
+    /// A mutated payload is rejected, or yields a value that kvorum and Redis can both restore.
+    #[test]
+    fn mutated_payloads_are_rejected_or_valid() {
+        let (mut random, mut redis) = (SmallRng::seed_from_u64(1), strict(Redis::start()));
+        let (mut node, mut accepted) = (Node::new(), 0);
+        for (name, _, payload) in recorded() {
+            for _ in 0..1000 {
+                let mut content = payload[..payload.len() - 10].to_vec();
+                for _ in 0..random.random_range(1..=3) {
+                    let at = random.random_range(0..content.len());
+                    match random.random_range(0..8) {
+                        0 => _ = content.remove(at),
+                        1 => content.insert(at, random.random()),
+                        2..4 => {
+                            content[at] =
+                                *[0, 1, 0x7f, 0x80, 0xc3, 0xff].choose(&mut random).unwrap()
+                        }
+                        _ => content[at] ^= 1 << random.random_range(0..8),
                     }
-                    _ => content[at] ^= 1 << random.random_range(0..8),
+                }
+                let shown = format!("{name}: {}", content.escape_ascii());
+                node.send(&words("DEL k"));
+                let reply = node.restore(&sealed(&content, version_of(&payload)));
+                let Value::Bulk(dumped) = node.value("DUMP k") else { continue };
+                assert_eq!(reply, OK, "{shown}");
+                assert_eq!(node.restore(&dumped), OK, "{shown}");
+                assert_eq!(node.dump(), dumped, "{shown}");
+                if version_of(&dumped) <= 10 {
+                    assert_eq!(redis.restore(&dumped), OK, "{shown}");
+                    assert_eq!(redis.contents(), node.contents(), "{shown}");
+                    accepted += 1;
                 }
             }
-            let shown = format!("{name}: {}", content.escape_ascii());
-            node.send(&words("DEL k"));
-            let reply = node.restore(&sealed(&content, version_of(&payload)));
-            let Value::Bulk(dumped) = node.value("DUMP k") else { continue };
-            assert_eq!(reply, OK, "{shown}");
-            assert_eq!(node.restore(&dumped), OK, "{shown}");
-            assert_eq!(node.dump(), dumped, "{shown}");
-            if version_of(&dumped) <= 10 {
-                assert_eq!(redis.restore(&dumped), OK, "{shown}");
-                assert_eq!(redis.contents(), node.contents(), "{shown}");
-                accepted += 1;
-            }
         }
+        assert!(accepted > 1000, "only {accepted} mutations were valid");
     }
-    assert!(accepted > 1000, "only {accepted} mutations were valid");
 }

@@ -163,23 +163,6 @@ fn exchange(redis: &mut Redis, commands: &[Command]) -> Node {
 }
 
 #[test]
-fn values_travel_to_and_from_redis_7() {
-    let mut redis = strict(Redis::start());
-    for compression in ["yes", "no"] {
-        redis.value(&format!("CONFIG SET rdbcompression {compression}"));
-        values().iter().for_each(|commands| drop(exchange(&mut redis, commands)));
-        // Long list elements then get nodes of their own.
-        redis.value("DEBUG QUICKLIST-PACKED-THRESHOLD 4096");
-    }
-}
-
-#[test]
-fn values_travel_to_and_from_redis_8() {
-    let Some(mut redis) = redis_8() else { return };
-    values().iter().for_each(|commands| drop(exchange(&mut redis, commands)));
-}
-
-#[test]
 fn field_ttls_travel_to_and_from_redis_8() {
     let Some(mut redis) = redis_8() else { return };
     for len in [3, 512, 513] {
@@ -291,4 +274,25 @@ fn restore_emits_events_and_drops_expired_data() {
     }
     let reply = node.ask(1, &with_payload("RESTORE k 9223372036854775807 #", &payload));
     assert_eq!(reply, b"-ERR invalid expire time in 'restore' command\r\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn values_travel_to_and_from_redis_7() {
+        let mut redis = strict(Redis::start());
+        for compression in ["yes", "no"] {
+            redis.value(&format!("CONFIG SET rdbcompression {compression}"));
+            values().iter().for_each(|commands| drop(exchange(&mut redis, commands)));
+            // Long list elements then get nodes of their own.
+            redis.value("DEBUG QUICKLIST-PACKED-THRESHOLD 4096");
+        }
+    }
+
+    #[test]
+    fn values_travel_to_and_from_redis_8() {
+        let Some(mut redis) = redis_8() else { return };
+        values().iter().for_each(|commands| drop(exchange(&mut redis, commands)));
+    }
 }

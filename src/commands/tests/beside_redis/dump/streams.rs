@@ -78,29 +78,6 @@ fn check_round_trips(redis: &mut Redis) {
 }
 
 #[test]
-fn streams_travel_to_and_from_redis_7() {
-    check_round_trips(&mut strict(Redis::start()));
-}
-
-#[test]
-fn streams_travel_to_and_from_redis_8() {
-    let Some(mut redis) = redis_8() else { return };
-    check_round_trips(&mut redis);
-    redis.fill(&[with_payload("XADD k 1 f #", &[b'x'; 16_378])]);
-    let (expected, payload) = (description(&mut redis), passed_through(&redis.dump()));
-    assert_eq!(redis.restore(&payload), OK);
-    assert!(description(&mut redis) == expected);
-    redis.fill(&streams().pop().unwrap());
-    assert_eq!(redis.value("XNACK k g FAIL IDS 1 3-0"), Value::Integer(1));
-    let (expected, payload) = (description(&mut redis), redis.dump());
-    assert_eq!(redis.restore(&passed_through(&payload)), OK);
-    assert!(description(&mut redis) == expected);
-    let mut older = Node::new();
-    older.model.cluster_version = SHARDS;
-    assert!(older.restore(&payload).escape_ascii().to_string().contains("XNACK"));
-}
-
-#[test]
 fn idempotent_ids_travel_to_and_from_redis_8() {
     let Some(mut redis) = redis_8() else { return };
     let additions =
@@ -185,4 +162,31 @@ fn shared_field_names_count_as_decompressed() {
     let head = [&b"\x0f\x01\x10"[..], &[0; 16], b"\x80", &size.to_be_bytes(), &size.to_le_bytes()];
     let reply = rejection(&[head.concat(), body].concat(), 9);
     assert_eq!(reply, "-ERR decompressed size of the payload is over the limit of 268435456");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn streams_travel_to_and_from_redis_7() {
+        check_round_trips(&mut strict(Redis::start()));
+    }
+
+    #[test]
+    fn streams_travel_to_and_from_redis_8() {
+        let Some(mut redis) = redis_8() else { return };
+        check_round_trips(&mut redis);
+        redis.fill(&[with_payload("XADD k 1 f #", &[b'x'; 16_378])]);
+        let (expected, payload) = (description(&mut redis), passed_through(&redis.dump()));
+        assert_eq!(redis.restore(&payload), OK);
+        assert!(description(&mut redis) == expected);
+        redis.fill(&streams().pop().unwrap());
+        assert_eq!(redis.value("XNACK k g FAIL IDS 1 3-0"), Value::Integer(1));
+        let (expected, payload) = (description(&mut redis), redis.dump());
+        assert_eq!(redis.restore(&passed_through(&payload)), OK);
+        assert!(description(&mut redis) == expected);
+        let mut older = Node::new();
+        older.model.cluster_version = SHARDS;
+        assert!(older.restore(&payload).escape_ascii().to_string().contains("XNACK"));
+    }
 }

@@ -122,19 +122,6 @@ fn neighborhood(random: &mut SmallRng) -> Vec<Command> {
     commands.iter().map(|command| words(command)).collect()
 }
 
-/// Covers the poles, the antimeridian, all sizes of cells and the order of unsorted replies.
-#[test]
-fn searches_find_the_members_of_redis_in_its_order() {
-    let (mut redis, hooks) = (Redis::start(), Hooks { normalize: rounded, ..Hooks::NONE });
-    for seed in 0..crate::number("BESIDE_REDIS_SEQUENCES").unwrap_or(150) {
-        let commands = neighborhood(&mut SmallRng::seed_from_u64(seed));
-        let version = if seed % 2 == 0 { "3" } else { "2" };
-        if let Some(found) = difference(&mut redis, version, &commands, hooks) {
-            panic!("seed {seed}: {}\n{found}", crate::shown(&found.command));
-        }
-    }
-}
-
 /// Returns the reply to a command with spaces for line breaks, followed by its keyspace events.
 fn outcome(node: &mut Node, command: &str) -> String {
     let reply = String::from_utf8(node.ask(1_000_000, &words(command))).unwrap();
@@ -233,4 +220,21 @@ fn keys_among_the_options_have_the_limit_of_all_keys() {
         assert!(outcome(&mut node, &command).contains("65535"));
     }
     assert_eq!(outcome(&mut node, "DBSIZE"), ":1");
+}
+
+mod slow {
+    use super::*;
+
+    /// Covers the poles, the antimeridian, all sizes of cells and the order of unsorted replies.
+    #[test]
+    fn searches_find_the_members_of_redis_in_its_order() {
+        let (mut redis, hooks) = (Redis::start(), Hooks { normalize: rounded, ..Hooks::NONE });
+        for seed in 0..crate::number("BESIDE_REDIS_SEQUENCES").unwrap_or(150) {
+            let commands = neighborhood(&mut SmallRng::seed_from_u64(seed));
+            let version = if seed % 2 == 0 { "3" } else { "2" };
+            if let Some(found) = difference(&mut redis, version, &commands, hooks) {
+                panic!("seed {seed}: {}\n{found}", crate::shown(&found.command));
+            }
+        }
+    }
 }

@@ -212,89 +212,96 @@ fn entries() {
     compare_with("stream entries", &patterns, Hooks { set_up, normalize });
 }
 
-#[test]
-fn releases() {
-    let patterns = [
-        "XNACK <stream> <group> SILENT IDS 2 <id> <id> [FORCE|RETRYCOUNT <small>]*",
-        "XNACK <stream> <group> FAIL [FORCE] IDS <small> <id> [<id>]*",
-        "XNACK <stream> <group> [FATAL|FAIL] IDS 1 <id> [FORCE|RETRYCOUNT|IDS 1 <id>]",
-        "XPENDING <stream> <group>",
-        "XPENDING <stream> <group> [IDLE <idle-min>] - + 10 [<consumer>]",
-        "XCLAIM <stream> <group> <consumer> <idle-min> <id> [<id>]* [JUSTID]",
-        "XAUTOCLAIM <stream> <group> <consumer> <idle-min> 0 [COUNT 1]",
-        "XREADGROUP GROUP <group> <consumer> STREAMS s [>|0]",
-        "XGROUP DELCONSUMER <stream> <group> <consumer>",
-        "XGROUP DESTROY <stream> <group>",
-        "XACK <stream> <group> <id>",
-        "XDELEX <stream> <references> IDS 1 <id>",
-        "XINFO STREAM <stream> FULL",
-        "XINFO GROUPS <stream>",
-    ];
-    compare_with_redis_8("releases", &patterns, |random| with_groups(&[5, 6], random));
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn groups() {
-    let patterns = [
-        "XADD <stream> <new-id> f <value>",
-        "XDEL <stream> <id> [<id>]",
-        "XTRIM <stream> MAXLEN <small>",
-        "XSETID <stream> <new-id> [ENTRIESADDED <small>|MAXDELETEDID <id>]*",
-        "XREAD [COUNT <small>] STREAMS <stream> <stream> <id> [+|$|>]",
-        "XGROUP CREATE <stream> <group> [<id>|$] [MKSTREAM|ENTRIESREAD <small>]*",
-        "XGROUP SETID <stream> <group> <id> [ENTRIESREAD <small>]",
-        "XGROUP DESTROY <stream> <group>",
-        "XGROUP CREATECONSUMER <stream> <group> <consumer>",
-        "XGROUP DELCONSUMER <stream> <group> <consumer>",
-        "XREADGROUP GROUP <group> <consumer> [COUNT <small>|NOACK]* STREAMS <stream> >",
-        "XREADGROUP GROUP <group> <consumer> COUNT 1 STREAMS <stream> <stream> > [>|0|<id>]",
-        "XREADGROUP [COUNT 2] GROUP <group> <consumer> STREAMS <stream> <id>",
-        "XACK <stream> <group> <id> [<id>]*",
-        "XPENDING <stream> <group>",
-        "XPENDING <stream> <group> [IDLE <idle-min>] <bound> + <small> [<consumer>]",
-        "XCLAIM <stream> <group> <consumer> <idle-min> <id> [<id>]* [IDLE <idle>|FORCE|JUSTID]*",
-        "XCLAIM <stream> <group> d 0 <id> <id> [TIME 5|RETRYCOUNT <small>|LASTID <id>|FORCE]*",
-        "XAUTOCLAIM <stream> <group> <consumer> <idle-min> <bound> [COUNT <integer>|JUSTID]*",
-        "XINFO STREAM <stream> FULL [COUNT <small>]",
-        "XINFO STREAM s FULL",
-        "XINFO GROUPS <stream>",
-        "XINFO CONSUMERS <stream> <group>",
-    ];
-    compare_with_redis_8("consumer groups", &patterns, |random| with_groups(&[0, 3, 6], random));
-}
+    #[test]
+    fn releases() {
+        let patterns = [
+            "XNACK <stream> <group> SILENT IDS 2 <id> <id> [FORCE|RETRYCOUNT <small>]*",
+            "XNACK <stream> <group> FAIL [FORCE] IDS <small> <id> [<id>]*",
+            "XNACK <stream> <group> [FATAL|FAIL] IDS 1 <id> [FORCE|RETRYCOUNT|IDS 1 <id>]",
+            "XPENDING <stream> <group>",
+            "XPENDING <stream> <group> [IDLE <idle-min>] - + 10 [<consumer>]",
+            "XCLAIM <stream> <group> <consumer> <idle-min> <id> [<id>]* [JUSTID]",
+            "XAUTOCLAIM <stream> <group> <consumer> <idle-min> 0 [COUNT 1]",
+            "XREADGROUP GROUP <group> <consumer> STREAMS s [>|0]",
+            "XGROUP DELCONSUMER <stream> <group> <consumer>",
+            "XGROUP DESTROY <stream> <group>",
+            "XACK <stream> <group> <id>",
+            "XDELEX <stream> <references> IDS 1 <id>",
+            "XINFO STREAM <stream> FULL",
+            "XINFO GROUPS <stream>",
+        ];
+        compare_with_redis_8("releases", &patterns, |random| with_groups(&[5, 6], random));
+    }
 
-#[test]
-fn references() {
-    let patterns = [
-        "XDELEX <stream> [<references>] IDS 2 <id> <id>",
-        "XDELEX <stream> [<references>|IDS 1 <id>|IDS <small> <id>]* IDS 1 <id> [<references>]",
-        "XACKDEL <stream> <group> [<references>] IDS 3 <id> <id> <id>",
-        "XACKDEL <stream> <group> [<references>]* IDS <small> <id> [<references>]",
-        "XTRIM <stream> [<references>] MAXLEN <operator> <small> [<references>]",
-        "XTRIM <stream> MINID <operator> <id> <references>",
-        "XADD <stream> <references> [MAXLEN <small>|MINID <id>] <new-id> f v",
-        "XREADGROUP GROUP <group> c STREAMS s >",
-        "XGROUP SETID s <group> <id>",
-        "XGROUP DESTROY s <group>",
-        "XINFO STREAM s FULL",
-        "XINFO STREAM s FULL",
-    ];
-    compare_with_redis_8("stream references", &patterns, |random| with_groups(&[3, 6], random));
-}
+    #[test]
+    fn groups() {
+        let patterns = [
+            "XADD <stream> <new-id> f <value>",
+            "XDEL <stream> <id> [<id>]",
+            "XTRIM <stream> MAXLEN <small>",
+            "XSETID <stream> <new-id> [ENTRIESADDED <small>|MAXDELETEDID <id>]*",
+            "XREAD [COUNT <small>] STREAMS <stream> <stream> <id> [+|$|>]",
+            "XGROUP CREATE <stream> <group> [<id>|$] [MKSTREAM|ENTRIESREAD <small>]*",
+            "XGROUP SETID <stream> <group> <id> [ENTRIESREAD <small>]",
+            "XGROUP DESTROY <stream> <group>",
+            "XGROUP CREATECONSUMER <stream> <group> <consumer>",
+            "XGROUP DELCONSUMER <stream> <group> <consumer>",
+            "XREADGROUP GROUP <group> <consumer> [COUNT <small>|NOACK]* STREAMS <stream> >",
+            "XREADGROUP GROUP <group> <consumer> COUNT 1 STREAMS <stream> <stream> > [>|0|<id>]",
+            "XREADGROUP [COUNT 2] GROUP <group> <consumer> STREAMS <stream> <id>",
+            "XACK <stream> <group> <id> [<id>]*",
+            "XPENDING <stream> <group>",
+            "XPENDING <stream> <group> [IDLE <idle-min>] <bound> + <small> [<consumer>]",
+            "XCLAIM <stream> <group> <consumer> <idle-min> <id> [<id>]* [IDLE \
+             <idle>|FORCE|JUSTID]*",
+            "XCLAIM <stream> <group> d 0 <id> <id> [TIME 5|RETRYCOUNT <small>|LASTID <id>|FORCE]*",
+            "XAUTOCLAIM <stream> <group> <consumer> <idle-min> <bound> [COUNT <integer>|JUSTID]*",
+            "XINFO STREAM <stream> FULL [COUNT <small>]",
+            "XINFO STREAM s FULL",
+            "XINFO GROUPS <stream>",
+            "XINFO CONSUMERS <stream> <group>",
+        ];
+        compare_with_redis_8("consumer groups", &patterns, |random| {
+            with_groups(&[0, 3, 6], random)
+        });
+    }
 
-/// Streams of several blocks, whose boundaries approximate trimming reveals.
-#[test]
-fn long_streams() {
-    let patterns = [
-        "XTRIM s MAXLEN <operator> <length> [LIMIT <length>] [<references>]",
-        "XTRIM s MINID <operator> <far-id> [LIMIT <length>] [<references>]",
-        "XADD s MAXLEN ~ <length> [<references>] 400-* f v",
-        "XDEL s <far-id> 100 101",
-        "XRANGE s <far-id> + COUNT 3",
-        "XREVRANGE s <far-id> - COUNT 3",
-        "XAUTOCLAIM s g d <idle-min> <far-id> COUNT 2",
-        "XINFO STREAM s FULL COUNT 2",
-    ];
-    let set_up = |random: &mut SmallRng| with_groups(&[100, 201], random);
-    compare_with_redis_8("long streams", &patterns, set_up);
+    #[test]
+    fn references() {
+        let patterns = [
+            "XDELEX <stream> [<references>] IDS 2 <id> <id>",
+            "XDELEX <stream> [<references>|IDS 1 <id>|IDS <small> <id>]* IDS 1 <id> [<references>]",
+            "XACKDEL <stream> <group> [<references>] IDS 3 <id> <id> <id>",
+            "XACKDEL <stream> <group> [<references>]* IDS <small> <id> [<references>]",
+            "XTRIM <stream> [<references>] MAXLEN <operator> <small> [<references>]",
+            "XTRIM <stream> MINID <operator> <id> <references>",
+            "XADD <stream> <references> [MAXLEN <small>|MINID <id>] <new-id> f v",
+            "XREADGROUP GROUP <group> c STREAMS s >",
+            "XGROUP SETID s <group> <id>",
+            "XGROUP DESTROY s <group>",
+            "XINFO STREAM s FULL",
+            "XINFO STREAM s FULL",
+        ];
+        compare_with_redis_8("stream references", &patterns, |random| with_groups(&[3, 6], random));
+    }
+
+    /// Streams of several blocks, whose boundaries approximate trimming reveals.
+    #[test]
+    fn long_streams() {
+        let patterns = [
+            "XTRIM s MAXLEN <operator> <length> [LIMIT <length>] [<references>]",
+            "XTRIM s MINID <operator> <far-id> [LIMIT <length>] [<references>]",
+            "XADD s MAXLEN ~ <length> [<references>] 400-* f v",
+            "XDEL s <far-id> 100 101",
+            "XRANGE s <far-id> + COUNT 3",
+            "XREVRANGE s <far-id> - COUNT 3",
+            "XAUTOCLAIM s g d <idle-min> <far-id> COUNT 2",
+            "XINFO STREAM s FULL COUNT 2",
+        ];
+        let set_up = |random: &mut SmallRng| with_groups(&[100, 201], random);
+        compare_with_redis_8("long streams", &patterns, set_up);
+    }
 }

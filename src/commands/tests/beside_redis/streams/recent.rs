@@ -10,26 +10,6 @@ use crate::resp_support::{Value, read_reply};
 use crate::transcripts::NOW_MS;
 use crate::{Hooks, compare_at, words};
 
-/// Redis keeps the deliveries of one millisecond in their order, and kvorum in that of their ids.
-/// So only entries with distinct times become idle here.
-#[test]
-fn claiming_reads() {
-    let patterns = [
-        "XCLAIM s <group> <consumer> 0 1 TIME 40 FORCE JUSTID",
-        "XCLAIM s <group> <consumer> 0 2 TIME 10 FORCE RETRYCOUNT 7",
-        "XCLAIM s <group> <consumer> 0 3 TIME 30 FORCE",
-        "XNACK s <group> FAIL IDS 1 4 FORCE",
-        "XREADGROUP GROUP <group> <consumer> CLAIM 100000000 [COUNT <small>|NOACK]* STREAMS s >",
-        "XREADGROUP GROUP <group> <consumer> CLAIM 100000000 STREAMS <stream> t > [>|0]",
-        "XREADGROUP GROUP <group> <consumer> CLAIM [-1|x|100000000] STREAMS s <id>",
-        "XREAD CLAIM 100000000 STREAMS s 0",
-        "XDEL s <id>",
-        "XACK s <group> <id>",
-        "XINFO STREAM s FULL",
-    ];
-    compare_with_redis_8("claiming reads", &patterns, |random| with_groups(&[5, 6], random));
-}
-
 #[test]
 fn an_entry_is_claimed_from_its_idle_time_on_and_once_for_a_repeated_key() {
     let node = &mut Node::new();
@@ -86,34 +66,6 @@ fn with_idempotence(command: &[Vec<u8>], reply: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn idempotent_additions() {
-    let Some(program) = kvorum_test_support::program("redis8", "redis-server") else { return };
-    // After an entry in the future, both sides generate the same ids, and none expires.
-    let set_up = |_: &mut SmallRng| {
-        ["XADD s 99999999999999-0 f v", "XCFGSET s IDMP-DURATION 50", "SET string 1"]
-            .map(words)
-            .into()
-    };
-    let additions = [
-        "XADD s [NOMKSTREAM] IDMP <consumer> <group> [MAXLEN <small>] * f <value>",
-        "XADD s IDMP c <small> * f v",
-        "XADD s IDMPAUTO <consumer> * [a 1|b 2|a 2]*",
-        "XADD s [IDMP c g|IDMPAUTO c|LIMIT 1]* [<new-id>|*] f v",
-        "XCFGSET <stream> [IDMP-DURATION 50|IDMP-DURATION <integer>|IDMP-MAXSIZE <small>]*",
-        "XINFO STREAM s [FULL]",
-    ];
-    let records = [
-        "XADD s IDMP c <group> * f v",
-        "XIDMPRECORD <stream> <consumer> <group> [99999999999999-0|99999999999999-1|<id>]",
-        "XINFO STREAM s",
-    ];
-    for patterns in [&additions[..], &records] {
-        let hooks = Hooks { set_up, normalize: with_idempotence };
-        compare_at(Redis::start_program(&program), "idempotent additions", patterns, hooks);
-    }
-}
-
-#[test]
 fn an_idempotent_id_expires_and_later_additions_remove_it() {
     let node = &mut Node::new();
     let transcript = "XADD s IDMP p i * f v => 5000-0 xadd:s
@@ -141,4 +93,57 @@ fn a_forced_id_follows_the_verdict_of_another_server() {
         XADD s IDMP p i * f v => 2-0
         XADD s IDMP p # * f v => ERR producer or idempotent ID is over the limit of 4096";
     check(&mut Node::new(), 0, &transcript.replace('#', &"x".repeat(4097)));
+}
+
+mod slow {
+    use super::*;
+
+    /// Redis keeps the deliveries of one millisecond in their order, and kvorum in that of their
+    /// ids. So only entries with distinct times become idle here.
+    #[test]
+    fn claiming_reads() {
+        let patterns = [
+            "XCLAIM s <group> <consumer> 0 1 TIME 40 FORCE JUSTID",
+            "XCLAIM s <group> <consumer> 0 2 TIME 10 FORCE RETRYCOUNT 7",
+            "XCLAIM s <group> <consumer> 0 3 TIME 30 FORCE",
+            "XNACK s <group> FAIL IDS 1 4 FORCE",
+            "XREADGROUP GROUP <group> <consumer> CLAIM 100000000 [COUNT <small>|NOACK]* \
+             STREAMS s >",
+            "XREADGROUP GROUP <group> <consumer> CLAIM 100000000 STREAMS <stream> t > [>|0]",
+            "XREADGROUP GROUP <group> <consumer> CLAIM [-1|x|100000000] STREAMS s <id>",
+            "XREAD CLAIM 100000000 STREAMS s 0",
+            "XDEL s <id>",
+            "XACK s <group> <id>",
+            "XINFO STREAM s FULL",
+        ];
+        compare_with_redis_8("claiming reads", &patterns, |random| with_groups(&[5, 6], random));
+    }
+
+    #[test]
+    fn idempotent_additions() {
+        let Some(program) = kvorum_test_support::program("redis8", "redis-server") else { return };
+        // After an entry in the future, both sides generate the same ids, and none expires.
+        let set_up = |_: &mut SmallRng| {
+            ["XADD s 99999999999999-0 f v", "XCFGSET s IDMP-DURATION 50", "SET string 1"]
+                .map(words)
+                .into()
+        };
+        let additions = [
+            "XADD s [NOMKSTREAM] IDMP <consumer> <group> [MAXLEN <small>] * f <value>",
+            "XADD s IDMP c <small> * f v",
+            "XADD s IDMPAUTO <consumer> * [a 1|b 2|a 2]*",
+            "XADD s [IDMP c g|IDMPAUTO c|LIMIT 1]* [<new-id>|*] f v",
+            "XCFGSET <stream> [IDMP-DURATION 50|IDMP-DURATION <integer>|IDMP-MAXSIZE <small>]*",
+            "XINFO STREAM s [FULL]",
+        ];
+        let records = [
+            "XADD s IDMP c <group> * f v",
+            "XIDMPRECORD <stream> <consumer> <group> [99999999999999-0|99999999999999-1|<id>]",
+            "XINFO STREAM s",
+        ];
+        for patterns in [&additions[..], &records] {
+            let hooks = Hooks { set_up, normalize: with_idempotence };
+            compare_at(Redis::start_program(&program), "idempotent additions", patterns, hooks);
+        }
+    }
 }
