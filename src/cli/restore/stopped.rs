@@ -86,9 +86,9 @@ impl Stopped {
         }
         if remains.decided < index {
             notes.push(format!(
-                "index {} to {index} are restored too, although they may never have been \
-                 acknowledged",
-                remains.decided.next()
+                "the entries after index {} are restored too, up to index {index}, although they \
+                 may never have been acknowledged",
+                remains.decided
             ));
         }
         if !was_alone {
