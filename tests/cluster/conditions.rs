@@ -28,10 +28,12 @@ macro_rules! rows {
         const _: fn(Condition) = |condition| match condition { $(Condition::$condition => {})* };
 
         mod row {
-            $(#[test]
-            fn $name() {
-                super::$name(super::Condition::$condition);
-            })*
+            mod long {
+                $(#[test]
+                fn $name() {
+                    crate::conditions::$name(crate::conditions::Condition::$condition);
+                })*
+            }
         }
     };
 }
