@@ -2,7 +2,8 @@
 //!
 //! An index grows after its writes are applied. The replica limits that backlog by pausing the
 //! writers. A rebuild can take minutes, so no write waits for it: it reserves the memory that the
-//! leader has recorded for the indexes.
+//! leader has recorded for the indexes. Only the first build after a start or a snapshot install
+//! reserves memory. A new index reserves none, and `SWAPDB` makes all indexes new.
 
 use kvorum_commands::Record;
 use kvorum_protocol::resp::parse_integer;
