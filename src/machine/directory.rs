@@ -248,7 +248,9 @@ pub(crate) fn read_state(data: &Path) -> Result<Option<State>, Error> {
 
 impl OwnFiles {
     pub fn open(data: &Path) -> Result<OwnFiles, Error> {
-        Ok(OwnFiles(FileDisk::open(&data.join(OWN_DIRECTORY), false).map_err(ServeError::Disk)?))
+        Ok(OwnFiles(
+            FileDisk::open_at_start(&data.join(OWN_DIRECTORY), false).map_err(ServeError::Disk)?,
+        ))
     }
 
     pub fn save(&self, state: &State) -> Result<(), Error> {

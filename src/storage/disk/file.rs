@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, Weak};
+use std::thread;
+use std::time::Duration;
 
 use rustix::fs::{
     Advice, AtFlags, CWD, FallocateFlags, OFlags, StatxFlags, fadvise, fallocate, fcntl_getfl,
@@ -21,6 +23,9 @@ use super::fallbacks::{
 };
 use super::shrink::shrink;
 use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, Throttle, advice};
+
+const LOCK_RETRIES: u32 = 100;
+const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// With less free space, a removed file is freed at once.
 const AMPLE_FREE_BYTES: u64 = 1 << 30;
@@ -115,6 +120,29 @@ impl FileDisk {
         }
         let access = Access::Exclusive { _lock: lock, direct_io };
         Ok(FileDisk { directory: directory.to_owned(), value_files: OnceLock::new(), access })
+    }
+
+    /// Like [`open`](FileDisk::open), but waits up to two seconds for the lock. A former process
+    /// holds it until it has exited, which may be after the command that stopped it has returned.
+    ///
+    /// # Errors
+    /// As for `open`.
+    pub fn open_at_start(directory: &Path, direct_io: bool) -> Result<FileDisk, DiskError> {
+        FileDisk::open_with_retries(directory, direct_io, || thread::sleep(LOCK_RETRY_PAUSE))
+    }
+
+    fn open_with_retries(
+        directory: &Path,
+        direct_io: bool,
+        mut pause: impl FnMut(),
+    ) -> Result<FileDisk, DiskError> {
+        for _ in 0..LOCK_RETRIES {
+            match FileDisk::open(directory, direct_io) {
+                Err(DiskError::Locked { .. }) => pause(),
+                result => return result,
+            }
+        }
+        FileDisk::open(directory, direct_io)
     }
 
     /// Opens a directory read-only without locking it. Files are read instead of mapped, because
@@ -428,6 +456,15 @@ mod tests {
         assert!(refused.to_string().contains(directory.to_str().unwrap()), "{refused}");
         drop(first);
         FileDisk::open(&directory, true).unwrap();
+    }
+
+    #[test]
+    fn a_start_waits_a_limited_time_for_the_lock() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut former = FileDisk::open(temp.path(), false).ok();
+        let refused = FileDisk::open_with_retries(temp.path(), false, || {});
+        assert!(matches!(refused, Err(DiskError::Locked { .. })));
+        FileDisk::open_with_retries(temp.path(), false, || drop(former.take())).unwrap();
     }
 
     #[test]

@@ -126,7 +126,7 @@ pub fn open(
 
 /// Locks the directory, and refuses it if its node was outvoted.
 fn open_disk(config: &Config) -> Result<FileDisk, ServeError> {
-    let disk = FileDisk::open(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
+    let disk = FileDisk::open_at_start(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
     match outvoted::recorded(&disk)
         .map_err(ServeError::system("read the file `outvoted` in the data directory"))?
     {
