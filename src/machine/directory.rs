@@ -248,9 +248,13 @@ pub(crate) fn read_state(data: &Path) -> Result<Option<State>, Error> {
 
 impl OwnFiles {
     pub fn open(data: &Path) -> Result<OwnFiles, Error> {
-        Ok(OwnFiles(
-            FileDisk::open_at_start(&data.join(OWN_DIRECTORY), false).map_err(ServeError::Disk)?,
-        ))
+        Ok(OwnFiles(FileDisk::open(&data.join(OWN_DIRECTORY), false).map_err(ServeError::Disk)?))
+    }
+
+    /// Opens the files if a machine has used the directory, and waits briefly for it to exit.
+    pub fn reopen(data: &Path) -> Result<Option<OwnFiles>, Error> {
+        let open = || FileDisk::open_at_start(&data.join(OWN_DIRECTORY), false).map(OwnFiles);
+        Ok(is_machine(data).then(open).transpose().map_err(ServeError::Disk)?)
     }
 
     pub fn save(&self, state: &State) -> Result<(), Error> {

@@ -39,7 +39,8 @@ pub(super) fn admit(
         || root.is_some_and(|it| Some(it.cluster) != stored.members.cluster)
     {
         return JoinDecision::Wait(format!(
-            "the servers belong to another store than {data}; check --data, --member and --join"
+            "the servers belong to another store than {data}; check --data, --member and --join, \
+             and after a restore, that all nodes were restored from the same sources"
         ));
     }
     let is_removed = placement.is_some_and(|it| it.removed.contains(&id));

@@ -29,6 +29,8 @@ pub(super) fn open(
     processes: &Processes,
 ) -> Result<(Layout, OwnFiles, bool), Error> {
     let (data, id) = (settings.base.data.clone(), u32::from(settings.base.id.0));
+    // A former process may change the state until it releases the lock.
+    let existing = OwnFiles::reopen(&data)?;
     let root = directory::identity(&data, ROOT)?;
     let saved = directory::read_state(&data)?;
     let is_blank = root.is_none() && saved.as_ref().is_none_or(|it| it.placement.is_none());
@@ -65,7 +67,7 @@ pub(super) fn open(
     if is_founding {
         check_founding(&layout)?;
     }
-    let files = OwnFiles::open(&data)?;
+    let files = existing.map_or_else(|| OwnFiles::open(&data), Ok)?;
     if layout.settings.secret_file.is_none() {
         files.generate_secret()?;
     }
