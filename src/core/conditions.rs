@@ -202,8 +202,8 @@ impl Condition {
             Condition::DiskLimit => Row {
                 name: "disk_limit",
                 problem: "the disks are full, except for the space that the next snapshot needs",
-                remedy: "delete keys, free space on the disks, or enable --evict if the data is a \
-                         cache",
+                remedy: "start any voter that is down; otherwise free space on the disks, delete \
+                         keys, or enable --evict if the data is a cache",
                 is_fit: true,
                 serves: Serves::Deletions,
             },

@@ -163,7 +163,8 @@ fn remedy(code: ErrorCode) -> &'static str {
             "Too few voters responded within `--quorum-timeout-ms`. Check `kvorum status`."
         }
         ErrorCode::LeaderChanged => {
-            "The leader changed before it could reply. Check the outcome before you retry."
+            "The leader changed, or this node lost contact with it, before the reply. Check the \
+             outcome before you retry."
         }
         ErrorCode::Busy => {
             "A write has [waited too long](writes.md), too many requests are in flight, or the \
@@ -173,7 +174,10 @@ fn remedy(code: ErrorCode) -> &'static str {
             "Delete keys, drop search indexes, or raise the limit that the message names. For a \
              cache, set `--evict`."
         }
-        ErrorCode::DiskFull => "Free space on the disk of `--data`. Reads still work.",
+        ErrorCode::DiskFull => {
+            "The data has reached the [disk limit](writes.md#a-full-disk), even if `df` shows free \
+             space. Reads still work."
+        }
         ErrorCode::SessionExpired => {
             "Open a new session. An earlier attempt of this write may have been applied."
         }

@@ -3,7 +3,7 @@
 use kvorum_core::conditions::{Condition, Conditions};
 use percent_encoding::percent_decode_str;
 
-use super::{Row, has_no_leader};
+use super::{Answer, Row, has_no_leader};
 
 /// The fields whose flags must be equal on all members that have them.
 const COMMON: [&str; 4] =
@@ -41,7 +41,20 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
             )
         }));
     }
+    lines.extend(limit_of_minority(rows));
     lines
+}
+
+/// Explains a disk limit that holds only because a member with enough space is down.
+fn limit_of_minority(rows: &[Row]) -> Option<String> {
+    let with = |condition| rows.iter().find(|row| of(row).has(condition));
+    with(Condition::DiskLimit)?;
+    let full = &with(Condition::DiskTooSmall)?.server;
+    let silent = &rows.iter().find(|row| matches!(row.answer, Answer::Silent { .. }))?.server;
+    Some(format!(
+        "no majority can store writes, because {silent} is down and the disk of {full} is too \
+         small; start the first, or free space on the second, before you delete any key"
+    ))
 }
 
 /// Compares a field of the members that respond. Those without it have the `default`, if any.

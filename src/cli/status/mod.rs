@@ -42,13 +42,18 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      kvorum shard rebuild; or stop a remaining node, and kvorum restore makes a new cluster from \
      its data directory";
 
+/// The table shows `sync_us` only if a disk is this slow. No condition reports a disk that syncs
+/// within a second.
+const SLOW_SYNC_US: u64 = 50_000;
+
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 19] = [
+const SHOWN: [&str; 20] = [
     "group",
     "id",
     "role",
     "suspended",
     "conditions",
+    "sync_us",
     "term",
     "leader",
     "keys",
@@ -425,8 +430,11 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
             let mut available = columns_max.saturating_sub(width(&servers));
             let fits = |name: &&str| {
                 let column = column(name);
-                let is_empty = column[1..].iter().all(|value| value == "-");
-                let rest = available.checked_sub(width(&column) + GAP.len()).filter(|_| !is_empty);
+                let is_notable = column[1..].iter().any(|value| match *name {
+                    "sync_us" => value.parse().is_ok_and(|it: u64| it >= SLOW_SYNC_US),
+                    _ => value != "-",
+                });
+                let rest = available.checked_sub(width(&column) + GAP.len()).filter(|_| is_notable);
                 available = rest.unwrap_or(available);
                 rest.is_some()
             };
@@ -517,6 +525,25 @@ b:1             2   follower  7
         assert_eq!(table(&rows(), Some(100)), expected);
         let narrower = table(&rows(), Some(33));
         assert!(narrower.starts_with("server          id  role\n"), "{narrower}");
+    }
+
+    #[test]
+    fn the_table_shows_the_sync_time_of_a_slow_disk() {
+        let shown = |line| table(&[row("a:1", status(line), "")], Some(100));
+        assert_eq!(shown("id=1 sync_us=900"), "server  id\na:1     1\n");
+        assert_eq!(shown("id=1 sync_us=200000"), "server  id  sync_us\na:1     1   200000\n");
+    }
+
+    #[test]
+    fn a_limit_that_a_stopped_member_causes_is_explained() {
+        let is_explained = |third| {
+            let leader = row("a:1", status("role=leader conditions=disk_limit"), "");
+            let rows = [leader, row("b:1", status("conditions=disk_too_small"), ""), third];
+            let warnings = conditions::warnings(&rows, Default::default());
+            warnings.iter().any(|it| it.contains("c:1 is down and the disk of b:1 is too small"))
+        };
+        assert!(is_explained(silent("c:1")));
+        assert!(!is_explained(row("c:1", status("role=follower"), "")));
     }
 
     #[test]

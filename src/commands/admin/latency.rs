@@ -137,8 +137,8 @@ fn doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
         (_, count) => format!("Latency spikes: {count}; the highest took {} ms.", monitor.max_ms),
     };
     context.reply.verbatim(&format!(
-        "{finding}\nSLOWLOG GET lists slow commands. The metrics of --http-listen show the latency \
-         of the disk and of the other members.\n"
+        "{finding}\nSLOWLOG GET lists slow commands. `kvorum status --wide` shows the latency of \
+         each member's disk (sync_us) and link (round_trip_us).\n"
     ));
     Ok(())
 }
