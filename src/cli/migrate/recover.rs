@@ -481,8 +481,8 @@ impl Changes<'_> {
         if !self.kept_names.is_empty() {
             let more = if self.counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
             warn(format_args!(
-                "these exist, so their old contents are not recovered: {}{more}; to replace one, \
-                 use --overwrite --key PATTERN",
+                "these exist, so their old contents are not recovered: {}{more}; rename one \
+                 first to keep both, or discard its new contents with --overwrite --key PATTERN",
                 self.kept_names.join(", ")
             ));
         }

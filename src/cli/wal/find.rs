@@ -55,6 +55,10 @@ pub(crate) struct FindFlags {
     /// Only commands on this key or glob-style pattern, and FLUSHALL, FLUSHDB, MCFLUSH and SWAPDB
     #[arg(long, value_name = "PATTERN")]
     key: Option<OsString>,
+    /// Only commands in this database, and FLUSHALL and SWAPDB; repeatable
+    #[arg(long = "database", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    databases: Vec<u8>,
     #[arg(long, value_name = "TIME", value_parser = parse_time,
         help = format!("Only commands from this time on: {TIME_HELP}"))]
     since: Option<LogTimeMs>,
@@ -222,8 +226,13 @@ impl Search<'_> {
             };
             KEYLESS.contains(&action.name) || action.keys.iter().any(is_match)
         };
+        let databases = &self.flags.databases;
+        let has_database = databases.is_empty()
+            || matches!(action.name, "flushall" | "swapdb")
+            || action.database.is_some_and(|it| databases.contains(&it));
         // A transaction logs its SELECT, which each of its commands shows as its database.
         action.name != "select"
+            && has_database
             && (self.flags.commands.is_empty() || self.flags.commands.iter().any(is_named))
             && self.flags.key.as_ref().is_none_or(|pattern| has_key(pattern.as_bytes()))
     }

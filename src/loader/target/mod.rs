@@ -269,7 +269,9 @@ impl Target {
             .filter(|it| it.database == Some(database) && it.max < u64::MAX)
         {
             let (free, place) = (it.max.saturating_sub(it.used), &it.place);
-            self.warnings.push(format!("--database-limits leaves only {free} bytes free{place}"));
+            self.warnings.push(format!(
+                "{free} bytes are free{place}; further data exceeds its limit in --database-limits"
+            ));
         }
     }
 

@@ -50,6 +50,8 @@ mod slow {
         assert_eq!(wal(&["ranges", text(&archive)]).len(), 1);
         assert_eq!(wal(&["ranges", text(&with_gap)]).len(), 2);
         assert_eq!(wal(&["find", text(&archive), "--command", "flushall"]).len(), 1);
+        let in_database = |number| wal(&["find", text(&archive), "--database", number]).len();
+        assert!(in_database("0") > 1 && in_database("1") == 1, "only FLUSHALL covers both");
         let (point, unused) = (missed.to_string(), temp.path().join("unused"));
         let restore = ["restore", text(&with_gap), "--to-version", &point, "--data", text(&unused)];
         assert!(fails(&restore, 1).contains("no range contains it"));
