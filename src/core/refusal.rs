@@ -14,13 +14,13 @@ pub(crate) type Verdict<T = ()> = Result<T, NotAdmitted>;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NotAdmitted {
     /// The caller retries it.
-    Wait(Delay),
+    Delayed(Delay),
     Refuse(Refusal),
 }
 
 impl From<Delay> for NotAdmitted {
     fn from(delay: Delay) -> NotAdmitted {
-        NotAdmitted::Wait(delay)
+        NotAdmitted::Delayed(delay)
     }
 }
 
@@ -192,8 +192,9 @@ impl Refusal {
                  later (see INFO search)"
             }
             Refusal::DiskFull => {
-                "the disk is full, not applied; reads still work; delete keys or free space \
-                 (see kvorum status)"
+                "the disk is full, not applied; reads still work; start any voter that is down, or \
+                 else free space or delete keys (kvorum status shows the limit, which leaves space \
+                 for a snapshot)"
             }
             Refusal::LargerThanDisk => {
                 "the write alone exceeds the disk limit, not applied; write less at once, free \

@@ -47,7 +47,8 @@ pub struct Search {
     parts: Vec<Part>,
     /// The parts before this one have completed the current phase.
     next: usize,
-    /// The replies of the other commands, once the state has been read.
+    /// The replies of a transaction's other commands; empty for a single command. It is `None`
+    /// while the jobs use the indexes, and `Some` while their output is encoded.
     frame: Option<Vec<u8>>,
     reply: Vec<u8>,
 }
@@ -194,7 +195,7 @@ impl Search {
         Progress::Ready
     }
 
-    /// Advances the jobs one after another. They are ready when all are at once.
+    /// Advances the jobs in order. Returns `Ready` only if all are ready at the same state.
     fn find(&mut self, indexes: &mut IndexReader<'_>, caller: Caller<'_>) -> Progress {
         let is_last = self.next + 1 == self.parts.len();
         let parts = self.parts[if is_last { 0 } else { self.next }..=self.next].iter_mut();

@@ -52,7 +52,10 @@ fn command<'a>(line: &mut Line<'a>, name: &[u8], rest: &'a [u8]) -> Result<Actio
     let mut words = [&[][..]; WORDS_MAX];
     let count = words.iter_mut().zip(Keys::Words(rest)).map(|(slot, word)| *slot = word).count();
     let has_noreply = words[..count].last().is_some_and(|last| last == b"noreply");
-    let mut reply_with = |form, is_quiet| (line.style.form, line.style.is_quiet) = (form, is_quiet);
+    let mut reply_with = |form, is_quiet| {
+        line.style.form = form;
+        line.style.is_quiet = is_quiet;
+    };
     let key = || checked_key(words[0]).map(Keys::One);
     Ok(match (name, count) {
         (b"set" | b"add" | b"replace" | b"append" | b"prepend", 4 | 5) | (b"cas", 5 | 6) => {

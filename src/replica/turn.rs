@@ -259,8 +259,8 @@ impl<H: Host> Turn<'_, H> {
             std::mem::replace(admission, AdmissionState::of(node.replicated(), has_full_queue));
         if before != *admission {
             // A read or a forwarded write needs no space in the log.
-            let has_queue = before.has_full_queue && !admission.has_full_queue;
-            let bytes_min = if has_queue { RETRIED_BYTES_MIN } else { 0 };
+            let has_regained_capacity = before.has_full_queue && !admission.has_full_queue;
+            let bytes_min = if has_regained_capacity { RETRIED_BYTES_MIN } else { 0 };
             let bytes = node.write_capacity_bytes().max(bytes_min);
             self.host.retry_backlog(bytes);
         }

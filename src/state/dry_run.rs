@@ -26,9 +26,10 @@ use crate::store::Item;
 use crate::{State, settings};
 
 impl State {
-    /// Returns the outcome of a write, and replaces `reply`, unless it may change the state. The
-    /// version is that of the last applied entry. If the reply goes to a `connection`, the calls of
-    /// its scripts are traced.
+    /// Returns `None` if a write may change the state. Otherwise returns its outcome, with the
+    /// version of the last applied entry, and stores its reply in `reply`.
+    ///
+    /// If the reply goes to a `connection`, the calls of its scripts are traced.
     pub fn dry_run(
         &self,
         command: &Command<'_>,
@@ -102,7 +103,7 @@ impl<'a> DryRun<'a> {
         }
         match self.is_in_memory(key) {
             true => found,
-            // The reply is void by now.
+            // A cold value counts as a change, so the reply is discarded.
             false => Found { value: LazyValue::Resident(Value::String(b"")), ..found },
         }
     }

@@ -164,8 +164,8 @@ static SHORT_HEADS: [u64; 1000] = {
         let (mut line, mut length, mut rest) = (u16::from_le_bytes(*b"\r\n") as u64, 3, number);
         while length == 3 || rest > 0 {
             line = line << 8 | (b'0' as u64 + rest as u64 % 10);
-            length = length + 1;
-            rest = rest / 10;
+            length += 1;
+            rest /= 10;
         }
         heads[number] = length << 56 | line << 8;
         number += 1;

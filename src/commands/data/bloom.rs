@@ -134,7 +134,10 @@ fn hash(item: &[u8]) -> [u64; 2] {
 /// overlook.
 fn admit(filter: Bloom<'_>, count: usize, new: usize, reply: &mut Reply<'_>) -> Checked {
     let (mut probes, mut last) = (0, Layer::default());
-    filter.layers().for_each(|(layer, _)| (probes, last) = (probes + layer.hashes as usize, layer));
+    for (layer, _) in filter.layers() {
+        probes += layer.hashes as usize;
+        last = layer;
+    }
     let mut left = (new as u64).saturating_sub(last.capacity.saturating_sub(last.items));
     let mut next = filter.next_layers(last);
     while left > 0 && filter.header().scales() {

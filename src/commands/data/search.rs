@@ -86,7 +86,10 @@ const NO_START: &str = "ERR this index has SKIPINITIALSCAN and is from before cl
                         DD, and delete the keys with SCAN and DEL";
 
 const DEFINE: Handler = Handler::Write(|args, keys, reply| define(&|_, _| true, args, keys, reply));
-const IN_ENTRY: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
+
+/// Runs only where a search is not allowed, such as in a write. Otherwise the server intercepts the
+/// query, and executes it as a `kvorum_core::search::Search`.
+const REFUSE_IN_WRITE: Handler = Handler::Read(|_, _, _| Err(SEARCH_IN_WRITE));
 
 /// Cluster version 10 has these commands, with any arity, and refuses them. Its entries can name
 /// them in permissions and transactions, so their rows keep that version, arity and reply.
@@ -107,10 +110,11 @@ const fn unsupported(name: &'static str) -> CommandSpec {
 }
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    row("ft.search", -3, IN_ENTRY, QUERY).summary("Returns the documents that match a query."),
-    row("ft.aggregate", -3, IN_ENTRY, QUERY)
+    row("ft.search", -3, REFUSE_IN_WRITE, QUERY)
+        .summary("Returns the documents that match a query."),
+    row("ft.aggregate", -3, REFUSE_IN_WRITE, QUERY)
         .summary("Groups, transforms and sorts the documents that match a query."),
-    row("ft.info", 2, IN_ENTRY, QUERY)
+    row("ft.info", 2, REFUSE_IN_WRITE, QUERY)
         .summary("Returns the definition, the size and the progress of an index.")
         .complexity("O(N) where N is the number of fields")
         .arguments(&[INDEX]),

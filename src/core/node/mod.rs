@@ -166,7 +166,7 @@ impl Node {
         self.documents.delete_documents(&mut self.replicated);
         self.shards.tick(&mut self.replicated);
         self.requests.append_queued_writes(&mut self.replicated, &mut self.shards, now);
-        self.requests.submit_decided(&mut self.replicated, &mut self.shards, now);
+        self.requests.submit_unanswered(&mut self.replicated, &mut self.shards, now);
         self.replicated.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.replicated.applying.resume();

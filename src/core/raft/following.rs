@@ -265,7 +265,7 @@ impl Local {
     fn has_capacity_for(&mut self, batch_bytes: usize) -> bool {
         inject_bug!(self, TakesBeyondRoom && !self.log.capacity.is_last(), return true);
         self.log.request_capacity(batch_bytes)
-            && !self.log.is_backlogged()
+            && !self.log.awaits_apply_or_snapshot()
             && !self.health.conditions().has(Condition::DiskTooSmall)
             && self.health.space.accept_batch(batch_bytes)
     }

@@ -508,7 +508,7 @@ impl Log {
 
     /// Whether the state or a snapshot has to catch up before the log takes further entries.
     #[inline]
-    pub(crate) fn is_backlogged(&self) -> bool {
+    pub(crate) fn awaits_apply_or_snapshot(&self) -> bool {
         self.is_paused
             || self.unapplied_bytes()
                 > if self.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }

@@ -24,7 +24,7 @@ use crate::time::Now;
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
 /// backpressure while reads continue.
-const LOG_BACKLOG_BYTES_MAX: usize = 64 << 20;
+const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum bytes of uncommitted writes, which stops a leader that has lost its followers.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
@@ -198,7 +198,7 @@ fn delay_of_log(replicated: &ReplicatedState) -> Option<Delay> {
     let raft = &replicated.raft;
     if raft.is_transferring() {
         Some(Delay::LeaderChange)
-    } else if raft.log().is_backlogged() {
+    } else if raft.log().awaits_apply_or_snapshot() {
         Some(if raft.log().is_paused() { Delay::Snapshot } else { Delay::Applying })
     } else {
         raft.throttle().is_closed().then_some(Delay::LaggingVoter)
@@ -219,7 +219,7 @@ fn verdict_without_capacity(replicated: &ReplicatedState, command: &Command<'_>)
 #[inline(always)]
 fn unsynced_capacity(replicated: &ReplicatedState) -> usize {
     let log = replicated.raft.log();
-    LOG_BACKLOG_BYTES_MAX.saturating_sub(log.staged_bytes() + log.open_bytes())
+    UNSYNCED_BYTES_MAX.saturating_sub(log.staged_bytes() + log.open_bytes())
 }
 
 #[inline(always)]

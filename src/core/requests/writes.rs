@@ -102,7 +102,7 @@ impl Requests {
                 self.writes.push(index, needed, to, now.monotonic.after(timeout));
                 WriteOutcome::Waiting(index)
             }
-            Err(NotAdmitted::Wait(delay)) => replicated.delay(delay),
+            Err(NotAdmitted::Delayed(delay)) => replicated.delay(delay),
             Err(NotAdmitted::Refuse(refusal)) => WriteOutcome::Refused(refusal),
         }
     }

@@ -433,7 +433,7 @@ impl Host for Reactor {
         group.route_output(now);
         clients.follow_users(&mut group.replica);
         clients.follow_store(now, &mut group.replica);
-        clients.note_forwarded(&group.replica.node, &group.replica.out.forwarded);
+        clients.note_write_indexes(&group.replica.node, &group.replica.out.forwarded);
         clients.notify_before_replies(now, &mut group.replica);
         Ok(())
     }

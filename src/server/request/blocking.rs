@@ -7,7 +7,7 @@ use kvorum_protocol::{Command, ErrorCode, Response};
 use kvorum_replica::blocking::{BlockRequest, BlockResult};
 
 use super::client::ClientState;
-use super::execute::{Execution, RequestOptions, waits};
+use super::execute::{Execution, RequestOptions, count_pending};
 use super::turn::TurnContext;
 use crate::stats::latencies::Group;
 
@@ -64,7 +64,7 @@ impl ClientState {
         match turn.waiters.block(turn.now, turn.node, request) {
             BlockResult::Waiting => {
                 self.admission_deadline = None;
-                Ok(waits(turn))
+                Ok(count_pending(turn))
             }
             BlockResult::Write => self.write(turn, tag, command, options),
             BlockResult::Later => match self.await_admission(turn, options.timeout) {

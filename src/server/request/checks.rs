@@ -131,7 +131,7 @@ impl ClientState {
 
     /// Registers a call or transaction that runs on a later state, in which the store may be split.
     #[inline(never)]
-    pub(super) fn note_deferred(
+    pub(super) fn note_if_needs_all_keys(
         &self,
         turn: &mut TurnContext<'_>,
         tag: u32,

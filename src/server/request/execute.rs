@@ -40,7 +40,8 @@ pub enum Execution {
     Answered,
     /// The reply comes later, under its tag.
     Waiting,
-    /// Not executed: the core is at capacity, or a value is being fetched. Retry later.
+    /// Not executed: the core is at capacity, or a value is being fetched. The frontend leaves the
+    /// request in its input and returns `Pause::Backlog`, which puts the connection in the backlog.
     Later,
     /// Not executed: a password is being hashed. Retry when the connection is woken.
     Password,
@@ -166,7 +167,7 @@ impl ClientState {
                 match self.await_answered_writes(turn, options.timeout) {
                     Ok(false) => return Execution::Later,
                     Ok(true) => match self.export(turn, tag, *call) {
-                        Ok(()) => return waits(turn),
+                        Ok(()) => return count_pending(turn),
                         Err(response) => response,
                     },
                     Err(refusal) => refusal.response(turn.node.members()),
@@ -190,9 +191,9 @@ impl ClientState {
                 }
                 Ok(ReadOutcome::Waiting { .. }) => {
                     if matches!(read, Read::Call(_) | Read::Transaction(_)) {
-                        self.note_deferred(turn, tag, &Request::Read(*read));
+                        self.note_if_needs_all_keys(turn, tag, &Request::Read(*read));
                     }
-                    return waits(turn);
+                    return count_pending(turn);
                 }
                 Ok(ReadOutcome::Later) => {
                     // Building the ordered index may take longer than the quorum timeout.
@@ -242,8 +243,8 @@ impl ClientState {
                     return Execution::Answered;
                 }
                 DryRunOutcome::Waiting => {
-                    self.note_deferred(turn, tag, &Request::Write(*command));
-                    return waits(turn);
+                    self.note_if_needs_all_keys(turn, tag, &Request::Write(*command));
+                    return count_pending(turn);
                 }
                 DryRunOutcome::NeedsEntry => self.write(turn, tag, command, options),
             },
@@ -273,7 +274,7 @@ impl ClientState {
             Request::ChangeMembers { change, base } => {
                 let change = Change::parse(change).expect("the frontend has validated the change");
                 match self.change_members(turn, tag, &change, *base, options.timeout) {
-                    Ok(()) => return waits(turn),
+                    Ok(()) => return count_pending(turn),
                     Err(refusal) => change_refused(turn, &refusal),
                 }
             }
@@ -281,7 +282,7 @@ impl ClientState {
                 Ok(false) => return Execution::Later,
                 Ok(true) => {
                     self.take_snapshot(turn, tag);
-                    return waits(turn);
+                    return count_pending(turn);
                 }
                 Err(refusal) => refusal.response(turn.node.members()),
             },
@@ -289,7 +290,7 @@ impl ClientState {
                 Response::Error { code: ErrorCode::Denied, message: BACKUP_NEEDS_ETCD }
             }
             Request::SnapshotRead(read) => match self.read_snapshot(turn, tag, *read) {
-                Ok(()) => return waits(turn),
+                Ok(()) => return count_pending(turn),
                 Err(response) => response,
             },
             Request::Watch(watch) => match self.admit_watch(turn, watch, options.timeout) {
@@ -365,7 +366,7 @@ impl ClientState {
             timeout: wait.timeout_ms.map(Duration::from_millis),
         };
         match turn.node.wait(turn.now, self.reply_to(turn, tag, Group::Other), wait) {
-            Ok(None) => return waits(turn),
+            Ok(None) => return count_pending(turn),
             Ok(Some(copies)) => emit(&Response::Copies(copies)),
             Err(refusal) => emit(&refusal.response(turn.node.members())),
         }
@@ -430,7 +431,8 @@ impl ClientState {
     ) -> Result<Execution, Response<'t>> {
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
-        // Its entry could follow the one that splits the store, and then miss keys.
+        // A write that needs all keys waits while the store is being split: its entry could follow
+        // the split, and miss the keys that have moved.
         let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));
         let outcome = if is_fenced {
             turn.node.clients().delay(Delay::SlotMove)
@@ -448,7 +450,7 @@ impl ClientState {
                 if let WriteOutcome::Waiting(index) = outcome {
                     self.last_write = index;
                 } else if matches!(command.op, Op::Call(_) | Op::Transaction(_)) {
-                    self.note_deferred(turn, tag, &Request::Write(*command));
+                    self.note_if_needs_all_keys(turn, tag, &Request::Write(*command));
                 }
                 self.admission_deadline = None;
                 self.unapplied_value_bytes =
@@ -457,7 +459,7 @@ impl ClientState {
                     let stamp = turn.server.latencies.stamp(Group::Write);
                     turn.waiters.follow_pushes(turn.now, turn.node, command, stamp);
                 }
-                return Ok(waits(turn));
+                return Ok(count_pending(turn));
             }
             WriteOutcome::Later(delay) => match self.await_admission(turn, options.timeout) {
                 Ok(()) => return Ok(Execution::Later),
@@ -630,7 +632,7 @@ impl ClientState {
 
 /// Counts a request whose reply comes later.
 #[inline]
-pub(super) fn waits(turn: &mut TurnContext<'_>) -> Execution {
+pub(super) fn count_pending(turn: &mut TurnContext<'_>) -> Execution {
     turn.server.latencies.wait();
     Execution::Waiting
 }

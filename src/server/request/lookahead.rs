@@ -61,7 +61,7 @@ impl Lookahead {
     /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys
     /// and elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
-    pub fn prefetch(&mut self, turn: &TurnContext<'_>, database: u8, input: &[u8]) {
+    pub fn decode_and_prefetch(&mut self, turn: &TurnContext<'_>, database: u8, input: &[u8]) {
         if self.next == self.end && !input.is_empty() {
             self.fill(turn, turn.node.state().metadata.db_index(database), input);
         }

@@ -16,7 +16,7 @@ use kvorum_protocol::limits::SEARCH_BYTES_MAX;
 use kvorum_protocol::{Read, Request, Response};
 
 use super::cursors::{Cursors, free};
-use super::execute::waits;
+use super::execute::count_pending;
 use super::{ClientState, Execution, RequestOptions, TurnContext};
 use crate::clock;
 use crate::output::OUTBOX_BYTES_SOFT;
@@ -182,7 +182,7 @@ impl Searches {
     /// Starts the search whose barrier a reply confirms. Returns false for any other reply, which
     /// belongs to the client.
     #[inline]
-    pub fn take_reply(&mut self, reply: &Reply) -> bool {
+    pub fn start_after_barrier(&mut self, reply: &Reply) -> bool {
         !self.waiting.is_empty() && self.start(reply)
     }
 
@@ -266,12 +266,13 @@ impl ClientState {
         emit: Box<dyn FnOnce(&Response<'_>) + '_>,
     ) -> Execution {
         self.has_used_data = true;
-        // Unlike a read of no keys, a transaction waits until expired keys are invisible.
+        // The read barrier is an empty transaction: unlike a read of no keys, it also waits until
+        // expired keys are invisible.
         let mut empty = Vec::new();
         TransactionBuilder::default().encode(&mut empty);
-        let empty = Read::Transaction(Transaction::trusted(&empty));
+        let barrier = Read::Transaction(Transaction::trusted(&empty));
         let options = RequestOptions { is_timed: false, hash: None, ..*options };
-        let is_recent = match self.read(turn, tag, &empty, &options) {
+        let is_recent = match self.read(turn, tag, &barrier, &options) {
             Ok(ReadOutcome::Later) => match self.await_admission(turn, options.timeout) {
                 Ok(()) => return Execution::Later,
                 Err(refusal) => Err(refusal),
@@ -299,6 +300,7 @@ impl ClientState {
                 turn.server.latencies.refuse(reason);
                 return Execution::Answered;
             }
+            // The barrier needed no wait, so the search runs now if this turn has time left.
             Ok(true)
                 if running.since < end
                     && running.run(turn.node, self, &mut turn.server.searches.cursors, end) =>
@@ -314,6 +316,6 @@ impl ClientState {
         if !options.is_concurrent {
             self.pause_until_answered();
         }
-        waits(turn)
+        count_pending(turn)
     }
 }

@@ -5,7 +5,7 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
 use super::client::ClientState;
-use super::execute::{Execution, RequestOptions, waits};
+use super::execute::{Execution, RequestOptions, count_pending};
 use super::turn::TurnContext;
 use crate::request::Unhashed;
 use crate::shards::refuse_if_superseded;
@@ -46,7 +46,7 @@ impl ClientState {
                     admission.map(|()| Execution::Later).map_err(|_| refusal)
                 } else if turn.server.shards.users.relay(to, call, &self.access) {
                     self.admission_deadline = None;
-                    Ok(waits(turn))
+                    Ok(count_pending(turn))
                 } else {
                     Err(Refusal::Busy.response(turn.node.members()))
                 }

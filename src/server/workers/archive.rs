@@ -167,7 +167,10 @@ impl ArchiveThread {
 
     /// Replaces the thread's order, and returns its progress.
     pub fn submit(&self, order: Order) -> Progress {
-        self.0.update(|mailbox| (mailbox.order, mailbox.is_idle) = (Some(order), false));
+        self.0.update(|mailbox| {
+            mailbox.order = Some(order);
+            mailbox.is_idle = false;
+        });
         self.0.lock().progress.clone()
     }
 
@@ -181,7 +184,10 @@ impl ArchiveThread {
 
 impl Drop for ArchiveThread {
     fn drop(&mut self) {
-        self.0.update(|mailbox| (mailbox.order, mailbox.is_closed) = (None, true));
+        self.0.update(|mailbox| {
+            mailbox.order = None;
+            mailbox.is_closed = true;
+        });
     }
 }
 

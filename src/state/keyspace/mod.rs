@@ -463,7 +463,10 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
-        self.update_fields(key, |it| (it.deadline, it.attributes) = (deadline, attributes.into()));
+        self.update_fields(key, |it| {
+            it.deadline = deadline;
+            it.attributes = attributes.into();
+        });
     }
 
     fn schedule_flush(&mut self, time: Option<LogTimeMs>) {

@@ -175,7 +175,8 @@ impl Requests {
         }
     }
 
-    /// Whether this node would take the write, and its entry would prove no more than a barrier.
+    /// Whether this node would accept the write, and its W is at most a majority, which a barrier
+    /// confirms.
     fn may_hold_write(&self, replicated: &ReplicatedState, context: &ReadContext) -> bool {
         let (to, quorum) = (context.to, context.options.quorum);
         let size = replicated.quorum_size(quorum.unwrap_or(replicated.config.write_quorum));
@@ -237,7 +238,7 @@ impl Requests {
     }
 
     /// Takes the replies to barriers out of `out`, and answers the requests that they confirm.
-    /// Returns true if `out` must be delivered first.
+    /// Returns true if `out` must be delivered first. Runs at the end of `Node::poll`.
     #[inline]
     pub(crate) fn answer_dry_runs(
         &mut self,
@@ -262,7 +263,7 @@ impl Requests {
         for key in std::mem::take(&mut dry_runs.due) {
             let Some(mut queue) = dry_runs.queues.remove(&key) else { continue };
             while let Some(held) = queue.held.front().filter(|it| it.number <= queue.confirmed)
-                && !queue.is_decided
+                && !queue.must_submit
                 && replicated.steps() < steps_end
                 && out.values.total_bytes() < POLL_VALUES_BYTES_SOFT
             {
@@ -271,7 +272,7 @@ impl Requests {
                         out.replies.push(Reply { to: held.context.to, answer });
                         dry_runs.pop(&mut queue);
                     }
-                    None => queue.is_decided = true,
+                    None => queue.must_submit = true,
                 }
             }
             dry_runs.put_back(key, queue);
@@ -279,9 +280,9 @@ impl Requests {
         false
     }
 
-    /// Submits the requests of the queues that are decided.
+    /// Submits the queues that need the log as ordinary requests. Runs in `Node::tick`.
     #[inline]
-    pub(crate) fn submit_decided(
+    pub(crate) fn submit_unanswered(
         &mut self,
         replicated: &mut ReplicatedState,
         shards: &mut Shards,
@@ -291,7 +292,7 @@ impl Requests {
             return;
         }
         for key in std::mem::take(&mut self.dry_runs.due) {
-            if self.dry_runs.queues.get(&key).is_some_and(|queue| !queue.is_decided) {
+            if self.dry_runs.queues.get(&key).is_some_and(|queue| !queue.must_submit) {
                 self.dry_runs.due.insert(key);
                 continue;
             }
@@ -301,8 +302,8 @@ impl Requests {
         }
     }
 
-    /// Passes the indexes of the entries that [`submit_decided`](Self::submit_decided) has appended
-    /// to the shell.
+    /// Passes the indexes of the entries that [`submit_unanswered`](Self::submit_unanswered) has
+    /// appended to the shell.
     #[inline]
     pub(crate) fn report_appended(&mut self, out: &mut Output) {
         if !self.dry_runs.appended.is_empty() {
@@ -321,7 +322,7 @@ impl Requests {
     ) -> LogIndex {
         let Some(mut queue) = self.dry_runs.queues.remove(&key) else { return LogIndex(0) };
         let before = queue.last_write;
-        queue.is_decided = true;
+        queue.must_submit = true;
         while let Some(held) = queue.held.front() {
             match self.submit_held(replicated, shards, now, held, &mut queue.last_write) {
                 Ok(true) => {}

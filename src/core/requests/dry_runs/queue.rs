@@ -46,8 +46,8 @@ pub(super) struct Queue {
     pub held: VecDeque<Held>,
     /// The last barrier that has succeeded. It also confirms the requests before its own.
     pub confirmed: u64,
-    /// Whether the requests only wait to be submitted.
-    pub is_decided: bool,
+    /// Whether the requests need the log: a dry run has found a change, or a barrier has failed.
+    pub must_submit: bool,
     /// The last entry that this node has appended for one of them.
     pub last_write: LogIndex,
 }
@@ -126,7 +126,7 @@ impl DryRuns {
         };
         match has_succeeded {
             true => queue.confirmed = queue.confirmed.max(number),
-            false => queue.is_decided = true,
+            false => queue.must_submit = true,
         }
         self.due.insert(key);
         self.retry_at = now;
@@ -140,7 +140,7 @@ impl DryRuns {
     /// Keeps a queue that was taken out, unless it is empty.
     pub(super) fn put_back(&mut self, key: Key, queue: Queue) {
         let Some(first) = queue.held.front() else { return };
-        if queue.is_decided || first.number <= queue.confirmed {
+        if queue.must_submit || first.number <= queue.confirmed {
             self.due.insert(key);
         }
         self.queues.insert(key, queue);

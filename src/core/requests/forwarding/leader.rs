@@ -105,7 +105,7 @@ impl Origins {
                 let name = SessionSequence { session: id, sequence: origin.processed };
                 match append_forwarded(replicated, shards, admission, now, name, bytes) {
                     Ok(index) => origin.last_index = index,
-                    Err(NotAdmitted::Wait(delay)) => {
+                    Err(NotAdmitted::Delayed(delay)) => {
                         replicated.delay(delay);
                         break;
                     }

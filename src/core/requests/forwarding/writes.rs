@@ -449,7 +449,7 @@ impl Forwarding {
                 Sender::Queue,
             ) {
                 Ok(index) => self.writes.mark_appended(term, index),
-                Err(NotAdmitted::Wait(delay)) => {
+                Err(NotAdmitted::Delayed(delay)) => {
                     replicated.delay(delay);
                     return;
                 }

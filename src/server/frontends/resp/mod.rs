@@ -143,7 +143,7 @@ impl Protocol for RespFrontend {
                 break pause;
             }
             if self.decoder.is_at_start() {
-                ahead.prefetch(turn, self.state.database(), rest);
+                ahead.decode_and_prefetch(turn, self.state.database(), rest);
             }
             let (decoded, args, hash, plain) = match ahead.take() {
                 Some(DecodedCommand { args, length, hash, plain, .. }) => {
@@ -158,6 +158,7 @@ impl Protocol for RespFrontend {
                     out.is_last = rest.len() == length;
                     self.input_bytes = rest.len();
                     let (args, start) = (args.of(rest), out.position() + ready_bytes);
+                    // Only a command that the lookahead has decoded can be plain.
                     let done = plain.and_then(|it| self.plain(client, turn, it, args, hash, out));
                     let done = done.unwrap_or_else(|| {
                         let done = self.command(client, turn, args, rest, hash, out);

@@ -48,7 +48,8 @@ impl Clients {
             return;
         }
         let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
-        if self.server.searches.take_reply(reply) {
+        // The reply to a search's read barrier starts the search, and is not sent to the client.
+        if self.server.searches.start_after_barrier(reply) {
             return;
         }
         self.server.latencies.complete(reply.to.stamp);
@@ -71,13 +72,13 @@ impl Clients {
         connection.complete(reply.to.tag, &response, item, node.applied(), &mut self.pool);
     }
 
-    /// Records the indexes of the forwarded writes that were just applied.
-    pub fn note_forwarded(&mut self, node: &Node, writes: &[(u64, LogIndex)]) {
+    /// Records the log indexes of forwarded writes, and of those submitted after a dry run.
+    pub fn note_write_indexes(&mut self, node: &Node, writes: &[(u64, LogIndex)]) {
         for &(id, index) in writes {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            connection.note_forwarded_write(index);
+            connection.note_write_indexes_write(index);
             if !self.pubsub.trackers.is_empty() {
-                self.pubsub.trackers.note_forwarded_write(id, index, node.status().term);
+                self.pubsub.trackers.note_write_indexes_write(id, index, node.status().term);
             }
         }
     }

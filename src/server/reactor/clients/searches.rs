@@ -8,8 +8,8 @@ use crate::clock;
 use crate::request::SEARCH_SLICE;
 
 impl Clients {
-    /// Exchanges with the other members whether a search or a writer waits for a large backlog.
-    /// Otherwise their writers could keep that backlog from ever ending.
+    /// Exchanges with the other members whether a search or a writer waits for a large indexing
+    /// backlog. Otherwise their writers could keep that backlog from ever ending.
     #[inline]
     pub(super) fn share_index_pause(&mut self, Replica { node, index_pause, .. }: &mut Replica) {
         let presence = &mut self.pubsub.subscribers.presence;
