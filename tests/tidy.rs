@@ -385,7 +385,7 @@ fn no_unfinished_work_remains() {
 
 /// Files that may sleep, because they poll another process for a change that it does not announce,
 /// or imitate a slow one.
-const WAITS_FOR_TIME: [&str; 16] = [
+const WAITS_FOR_TIME: [&str; 17] = [
     "src/bench/cluster.rs",
     "src/bucket/client.rs",
     "src/bucket/upload.rs",
@@ -400,6 +400,7 @@ const WAITS_FOR_TIME: [&str; 16] = [
     "src/server/startup/data/join.rs",
     "src/server/startup/data/read_lease.rs",
     "src/server/startup/ports.rs",
+    "src/storage/disk/file.rs",
     "tests/support/bucket/mod.rs",
     "tests/support/lib.rs",
 ];
