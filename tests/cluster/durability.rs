@@ -89,7 +89,8 @@ fn no_write_waits_for_a_sync_except_for_a_lock_or_an_export() {
         let cluster = Cluster::start_with(3, 0, &["--fsync", fsync]);
         await_level(&cluster, level);
         let leader = cluster.leader();
-        let delay = |id| Strace::inject(cluster.node(id).pid(), "fdatasync", "delay_enter=600ms");
+        // A sync may wait for the previous one. Together they must not count as a stalled disk.
+        let delay = |id| Strace::inject(cluster.node(id).pid(), "fdatasync", "delay_enter=300ms");
         let delays = [1, 2, 3].map(delay);
         let mut client = Resp::connect(cluster.address(leader));
         let mut is_synced_before_reply = |line: &str| {
@@ -106,7 +107,8 @@ fn no_write_waits_for_a_sync_except_for_a_lock_or_an_export() {
         }
         // `export --follow` begins with this command.
         client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
-        assert!(client.next().starts_with(':'));
+        let reply = client.next();
+        assert!(reply.starts_with(':'), "{reply}");
         let last = cluster.node(leader).status_number("last");
         client.pipeline(&["INCR counter"]);
         assert!((1..=3).any(|id| cluster.node(id).status_number("synced") > last));
