@@ -30,10 +30,12 @@ impl Parked {
         self.batches.front()
     }
 
-    /// Whether the last parked batch ends with this entry.
-    pub fn ends_with(&self, index: LogIndex, term: Term) -> bool {
-        let last = self.batches.back().map(Batch::header);
-        last.is_some_and(|last| (last.last_index(), last.term) == (index, term))
+    /// Whether any parked batch ends with this entry. After a probe, the leader resends them all.
+    /// A rejection would cause another probe, and would interrupt the snapshot that this node may
+    /// need.
+    pub fn has_batch_ending_with(&self, index: LogIndex, term: Term) -> bool {
+        let found = self.batches.binary_search_by_key(&index, |it| it.header().last_index());
+        found.is_ok_and(|at| self.batches[at].header().term == term)
     }
 
     /// Parks a batch if it is the next one. Drops it if the buffer is full, which Raft tolerates.
@@ -105,7 +107,7 @@ impl Following {
         // New entries are acknowledged once they are durable, everything else immediately.
         let end_before = local.log.end().index;
         let Some(matched) = local.matched_by(prev, prev_term) else {
-            if self.parked.ends_with(prev, prev_term) {
+            if self.parked.has_batch_ending_with(prev, prev_term) {
                 batches.into_iter().for_each(|batch| self.parked.push(batch));
                 self.owes_ack = true;
                 return Ok(());
