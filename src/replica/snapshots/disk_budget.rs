@@ -132,7 +132,9 @@ impl Snapshots {
             self.keep_newest(1);
             self.compaction.at = now;
         }
+        let has_truncated_segments = self.has_truncated_segments(node);
         if !self.is_taking() {
+            self.is_wanted |= has_truncated_segments;
             self.is_wanted |= self.stopped.resume(now, node, self.kept.first());
             self.resize_reserve(now);
         }
