@@ -36,6 +36,9 @@ pub struct Options {
     voters: usize,
     /// Whether the member on the slow link is an additional learner.
     has_learner: bool,
+    /// Whether the leader's memory holds all entries that this member misses. Otherwise the member
+    /// needs a snapshot.
+    has_cache: bool,
     /// The speed of a slow link, in bytes a second.
     rate: u64,
 }
@@ -86,7 +89,8 @@ impl Test for Links {
             retry_interval: 5 * MILLISECOND,
             events_max: 3_000_000,
         };
-        World::new(Links::default(), Options { voters, has_learner, rate }, setup, chance, bug)
+        let options = Options { voters, has_learner, has_cache: seed % 4 < 2, rate };
+        World::new(Links::default(), options, setup, chance, bug)
     }
 
     fn run(world: &mut World) -> Checked {
@@ -120,8 +124,8 @@ impl Test for Links {
         world.nodes().map(|it| format!("\n  {:?} {:?}", it.status(), conditions(it))).collect()
     }
 
-    fn configure(_: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
-        base
+    fn configure(world: &mut World, _: Place, base: NodeConfig) -> NodeConfig {
+        if world.options.has_cache { base } else { NodeConfig { log_cache_bytes: 1 << 20, ..base } }
     }
 
     fn on_exit(_: &mut World, _: Place, _: Vec<OpNumber>) {}
@@ -226,17 +230,28 @@ impl World {
     fn return_on_a_slow_link(&mut self) -> Checked {
         let (_, follower) = self.leader_and_follower();
         let follower = if self.options.has_learner { self.options.voters } else { follower };
-        self.kill(follower, Death::Process, 3 * u64::from(KEYS) * INTERVAL);
+        let downtime = 3 * u64::from(KEYS) * INTERVAL;
+        self.kill(follower, Death::Process, downtime);
         for from in self.places(GROUP) {
             self.network.limit_rate(from, follower, self.options.rate);
         }
         self.write_until(LARGE, "it restarts", |world| world.node(follower).is_some())?;
-        self.write_until(LARGE, "a member whose link carries the writes catches up", |world| {
+        let has_caught_up = |world: &World| {
             let last = world.test.acknowledged[world.test.acknowledged.len() - 10].0;
             world
                 .node(follower)
                 .is_some_and(|it| it.applied() >= last && it.replicated().is_readable())
-        })
+        };
+        // A member that reads from the leader's memory needs no pacing of the writers, so it gains
+        // only what its link has beyond the writes.
+        if self.options.has_cache {
+            let write_rate = LARGE as u64 * SECOND / INTERVAL;
+            let end = self.now + downtime * write_rate / (self.options.rate - write_rate);
+            while self.now < end && !has_caught_up(self) {
+                self.write_at(self.leader(GROUP), LARGE)?;
+            }
+        }
+        self.write_until(LARGE, "a member whose link carries the writes catches up", has_caught_up)
     }
 
     fn heal_links(&mut self) -> Checked {
