@@ -265,6 +265,11 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     assert!(refusal.starts_with("ERROR DISK_FULL "), "{refusal}");
     assert_eq!(client.ask("GET first"), "VALUE v");
     assert_eq!(client.ask(&format!("GET k{stored}")), "NOT_FOUND");
+    // The ballast may leave a limit below one such value. Its refusal does not mean a full store.
+    if refusal.contains("the write alone exceeds") {
+        let is_refused = |n: &usize| client.ask(&format!("SET s{n} {}", &value[..4096])) != "OK";
+        assert!((0..2000).find(is_refused).is_some(), "smaller values reach the limit");
+    }
     until("the node reports it", || server.text().ask("STATUS").find("disk_limit"));
     drop(ballast);
     let deadline = deadline();
