@@ -33,17 +33,19 @@ mod slow {
 
     #[test]
     fn a_timeout_names_its_reason_on_every_node() {
-        let monitor = free_address();
+        let monitors = [free_address(), free_address()];
         let mut cluster =
             Cluster::prepare(2, 1, &["--memory-max=4mb", "--election-timeout-ms=30000"]);
-        cluster.start_node_with(1, &["--quorum-timeout-ms=60000", "--http-listen", &monitor]);
-        cluster.start_node_with(2, &[]);
+        for (id, monitor) in (1..).zip(&monitors) {
+            cluster.start_node_with(id, &["--quorum-timeout-ms=60000", "--http-listen", monitor]);
+        }
         cluster.start_node_with(3, &["--quorum-timeout-ms=500"]);
-        assert_eq!(cluster.leader(), 1);
-        let [mut leader, mut learner] = [1, 3].map(|id| Resp::connect(cluster.address(id)));
+        let leader_id = cluster.leader();
+        let (follower, monitor) = (3 - leader_id, &monitors[leader_id - 1]);
+        let [mut leader, mut learner] = [leader_id, 3].map(|id| Resp::connect(cluster.address(id)));
         until("the learner forwards", || ask(&mut learner, "SET k v").find("+OK"));
         // Nothing commits, so the window of the memory limit fills up.
-        cluster.pause(2);
+        cluster.pause(follower);
         let error = until("the learner names the leader's reason", || {
             pipeline(&mut learner, (0..4).map(set_large)).into_iter().find(|it| it.contains('('))
         });
@@ -52,8 +54,8 @@ mod slow {
             "{error}"
         );
         let name = "kvorum_write_delays_total{reason=\"replication\"}";
-        assert!(metric(&monitor, name).is_some_and(|count| count > 0.0));
-        cluster.resume(2);
+        assert!(metric(monitor, name).is_some_and(|count| count > 0.0));
+        cluster.resume(follower);
         assert!(delays(&mut leader, "replication") > 0);
         until("writes wait no more", || ask(&mut leader, "INFO kvorum").find("write_delay:none"));
     }
