@@ -39,7 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Expiry {
     /// This leader's last removal entry.
     last_entry: LogIndex,
-    /// The last removal was deferred, because the log is full or leases may not expire yet.
+    /// The last removal was deferred, for example because the log is full or leases are paused.
     is_deferred: bool,
     /// The time of the last tick.
     ticked_at: Instant,
@@ -127,6 +127,8 @@ impl Expiry {
         // Any entry removes the expired hash fields, even one without keys.
         let is_empty = removed.peek().is_none();
         if is_empty && !is_record_next && !replicated.state.store.field_expiry.has_expired(time) {
+            // Flushed keys stay until the snapshot ends, and must not keep the leader busy.
+            self.is_deferred |= replicated.state.store.is_in_snapshot();
             return;
         }
         let (mut list, mut call) = (Vec::new(), Vec::new());

@@ -71,6 +71,12 @@ fn bucket_after(bucket: usize) -> Option<usize> {
 }
 
 impl Store {
+    /// Whether a snapshot walk is running, which suspends the maintenance of the table.
+    #[must_use]
+    pub fn is_in_snapshot(&self) -> bool {
+        self.walk.is_some()
+    }
+
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
     #[inline]
     #[must_use]

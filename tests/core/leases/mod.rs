@@ -155,6 +155,17 @@ impl World {
 }
 
 #[test]
+fn a_flushed_key_that_expires_during_a_snapshot_does_not_keep_the_leader_busy() {
+    let mut world = World::new();
+    world.call("SET k v PX 100");
+    world.node.storage().snapshot_walk().begin().expect("the state is between two entries");
+    world.call("FLUSHDB");
+    world.run(200);
+    assert!(world.node.store().expiry().first_end().is_some(), "the key is not reclaimed yet");
+    assert!(world.node.deadline() > world.now.monotonic);
+}
+
+#[test]
 fn a_lease_expires_with_its_keys_unless_it_is_renewed() {
     let mut world = World::new();
     let id = world.lease();
