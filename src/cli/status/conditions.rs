@@ -1,9 +1,11 @@
 //! The warnings of `kvorum status` about the settings and the conditions of one group's members.
 
+use std::collections::BTreeSet;
+
 use kvorum_core::conditions::{Condition, Conditions};
 use percent_encoding::percent_decode_str;
 
-use super::{Answer, Row, has_no_leader};
+use super::{Answer, Row, has_no_leader, latest_members};
 
 /// The fields whose flags must be equal on all members that have them.
 const COMMON: [&str; 4] =
@@ -45,12 +47,20 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
     lines
 }
 
-/// Explains a disk limit that holds only because a member with enough space is down.
+/// Explains a disk limit that holds only because a voter is down.
 fn limit_of_minority(rows: &[Row]) -> Option<String> {
-    let with = |condition| rows.iter().find(|row| of(row).has(condition));
-    with(Condition::DiskLimit)?;
-    let full = &with(Condition::DiskTooSmall)?.server;
-    let silent = &rows.iter().find(|row| matches!(row.answer, Answer::Silent { .. }))?.server;
+    rows.iter().find(|row| of(row).has(Condition::DiskLimit))?;
+    let list = &latest_members(rows)?.members;
+    let is_voter = |row: &&Row| list.voters().any(|voter| Some(voter.id) == row.id());
+    let voters = || rows.iter().filter(is_voter);
+    let is_full = |row: &&Row| of(row).has(Condition::DiskTooSmall);
+    let is_down = |row: &&Row| matches!(row.answer, Answer::Silent { is_running: false, .. });
+    let (full, silent) = (&voters().find(is_full)?.server, &voters().find(is_down)?.server);
+    // Several addresses may lead to one member.
+    let unable = voters().filter(|row| is_full(row) || is_down(row)).filter_map(Row::id);
+    if 2 * BTreeSet::from_iter(unable).len() < list.voters().count() {
+        return None;
+    }
     Some(format!(
         "no majority can store writes, because {silent} is down and the disk of {full} is too \
          small; start the first, or free space on the second, before you delete any key"

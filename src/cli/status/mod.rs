@@ -124,6 +124,14 @@ impl Row {
         self.field(name)?.parse().ok()
     }
 
+    /// Returns the ID of its member, if that is known.
+    fn id(&self) -> Option<NodeId> {
+        match self.answer {
+            Answer::Silent { id, .. } => id,
+            _ => self.number("id").map(NodeId),
+        }
+    }
+
     /// The `name=value` pairs of its row.
     fn pairs(&self) -> Vec<(&str, String)> {
         let own = |(name, value): (&'static str, &str)| (name, value.to_owned());
@@ -222,9 +230,13 @@ pub(super) fn has_lost_quorum(flags: &ClientFlags) -> bool {
     missing_quorum(&rows).is_some() && has_had_leader(&rows)
 }
 
+fn latest_members(rows: &[Row]) -> Option<&MembersLine> {
+    rows.iter().filter_map(|row| row.members.as_ref()).max_by_key(|line| line.index)
+}
+
 /// Returns the numbers of running voters and of all voters, if too few run for a quorum.
 fn missing_quorum(rows: &[Row]) -> Option<(usize, usize)> {
-    let line = rows.iter().filter_map(|row| row.members.as_ref()).max_by_key(|line| line.index)?;
+    let line = latest_members(rows)?;
     let is_running = |id: NodeId| {
         let rejects = |row: &Row| match row.answer {
             Answer::Silent { id: known, is_running, .. } => is_running && known == Some(id),
@@ -536,14 +548,21 @@ b:1             2   follower  7
 
     #[test]
     fn a_limit_that_a_stopped_member_causes_is_explained() {
-        let is_explained = |third| {
-            let leader = row("a:1", status("role=leader conditions=disk_limit"), "");
-            let rows = [leader, row("b:1", status("conditions=disk_too_small"), ""), third];
+        let is_explained = |third, members| {
+            let line = format!("id=1 member=1=a:1/a:2 member=2=b:1/b:2 {members} index=1");
+            let leader = row("a:1", status("id=1 role=leader conditions=disk_limit"), &line);
+            let full = |server| row(server, status("id=2 conditions=disk_too_small"), "");
+            let mut rows = [leader, full("b:1"), full("mapped:1"), third];
+            identify_silent(&mut rows);
             let warnings = conditions::warnings(&rows, Default::default());
             warnings.iter().any(|it| it.contains("c:1 is down and the disk of b:1 is too small"))
         };
-        assert!(is_explained(silent("c:1")));
-        assert!(!is_explained(row("c:1", status("role=follower"), "")));
+        let three = "member=3=c:1/c:2";
+        assert!(is_explained(silent("c:1"), three));
+        assert!(!is_explained(row("c:1", status("id=3 role=follower"), ""), three));
+        assert!(!is_explained(silent("c:1"), "learner=3=c:1/c:2 member=4=d:1/d:2"));
+        assert!(is_explained(silent("c:1"), "member=3=c:1/c:2 member=4=d:1/d:2"));
+        assert!(!is_explained(silent("c:1"), "member=3=c:1/c:2 member=4=d:1/d:2 member=5=e:1/e:2"));
     }
 
     #[test]
