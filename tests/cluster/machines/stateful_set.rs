@@ -8,6 +8,8 @@ use rustix::process::Signal;
 
 use super::*;
 use crate::support::bucket::web::{response, serve};
+use crate::support::process::succeeds;
+use crate::support::server::kvorum;
 
 /// The mock refuses requests while it has this number.
 const FORBIDDEN: u32 = u32::MAX;
@@ -163,6 +165,33 @@ fn a_pod_that_has_been_replaced_before_joins_after_a_rebuild() {
     assert_filled(&pods.machines);
     let mut names = fs::read_dir(pods.machines.data(2)).unwrap().map(|it| it.unwrap().file_name());
     assert!(!names.any(|it| it.to_string_lossy().starts_with("before-rebuild")), "it had no data");
+}
+
+#[test]
+fn a_replaced_pod_sets_aside_a_member_that_has_replicated_before_it_saved_a_placement() {
+    let mut pods = Pods::start(3, "--groups=1");
+    let (data, copy) = (pods.machines.data(2), pods.machines.data(2).with_extension("old"));
+    pods.machines.kill(2);
+    fs::rename(&data, &copy).unwrap();
+    pods.launch(2);
+    pods.machines.process(2).stderr.wait_for("replacing machine 2");
+    pods.await_machines(3);
+
+    pods.lose_volume(2);
+    fs::rename(&copy, &data).unwrap();
+    // A protobuf message with only the machine's id and a token, after its checksum.
+    let state = [0x08, 2, 0x28, 7];
+    fs::write(data.join("machine/state"), [crc32fast::hash(&state).to_le_bytes(), state].concat())
+        .unwrap();
+    let identity = fs::read(data.join("identity")).unwrap();
+    pods.launch(2);
+    pods.machines.process(2).stderr.wait_for("replacing machine 2");
+    pods.await_machines(3);
+    assert_filled(&pods.machines);
+    let mut paths = fs::read_dir(&data).unwrap().map(|it| it.unwrap().path());
+    let kept = paths.find(|it| it.to_string_lossy().contains("before-rebuild-")).unwrap();
+    assert_eq!(fs::read(kept.join("identity")).unwrap(), identity);
+    succeeds(kvorum().args(["wal", "verify"]).arg(kept));
 }
 
 #[test]
