@@ -55,7 +55,7 @@ pub(crate) struct FindFlags {
     /// Only commands on this key or glob-style pattern, and FLUSHALL, FLUSHDB, MCFLUSH and SWAPDB
     #[arg(long, value_name = "PATTERN")]
     key: Option<OsString>,
-    /// Only commands in this database, and FLUSHALL and SWAPDB; repeatable
+    /// Only commands sent in this database, and FLUSHALL, SWAPDB, COPY and MOVE; repeatable
     #[arg(long = "database", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     databases: Vec<u8>,
@@ -228,7 +228,7 @@ impl Search<'_> {
         };
         let databases = &self.flags.databases;
         let has_database = databases.is_empty()
-            || matches!(action.name, "flushall" | "swapdb")
+            || matches!(action.name, "flushall" | "swapdb" | "copy" | "move")
             || action.database.is_some_and(|it| databases.contains(&it));
         // A transaction logs its SELECT, which each of its commands shows as its database.
         action.name != "select"
