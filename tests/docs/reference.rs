@@ -175,8 +175,9 @@ fn remedy(code: ErrorCode) -> &'static str {
              cache, set `--evict`."
         }
         ErrorCode::DiskFull => {
-            "The data has reached the [disk limit](writes.md#a-full-disk), even if `df` shows free \
-             space. Reads still work."
+            "The disk of `--data` is full, or the data has reached the \
+             [disk limit](writes.md#a-full-disk), even if `df` shows free space. Free space, or \
+             delete keys. Reads still work."
         }
         ErrorCode::SessionExpired => {
             "Open a new session. An earlier attempt of this write may have been applied."

@@ -266,7 +266,7 @@ fn categories_have_the_commands_that_they_have_in_redis() {
 mod slow {
     use super::*;
 
-    /// What the two say of a user must be the same, and so must be what the user may do.
+    /// Both servers must describe a user alike, and permit the same commands.
     #[test]
     fn permissions_match_redis() {
         let (mut redis, mut differences) = (Redis::start(), Vec::new());
