@@ -278,6 +278,8 @@ rules! {
         reports_large_writes,
         /// A search index can have a `FILTER` and a `LANGUAGE`, and entries know its newer queries.
         has_index_filters,
+        /// A log can start beyond its snapshot, with entries that it goes on to truncate.
+        drops_truncated_segments,
     }
 }
 

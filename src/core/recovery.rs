@@ -27,9 +27,10 @@ use crate::snapshot::SnapshotHead;
 /// another leader may replace them. A node that has always been the only member is its own
 /// majority, so its entries are committed and applied as they are read.
 ///
-/// With a snapshot, the log may start anywhere before the snapshot's end. Nothing is applied until
-/// the snapshot's last batch has been read. A log that never reaches that batch is discarded and
-/// continues after the snapshot (`Record::Install`).
+/// With a snapshot, the log may start anywhere before the snapshot's end, or with later entries
+/// that it goes on to truncate. Nothing is applied until the snapshot's last batch has been read. A
+/// log that never reaches that batch is discarded and continues after the snapshot
+/// (`Record::Install`).
 pub struct Recovery {
     pub(super) state: State,
     pub(super) log: LogStart,
@@ -153,11 +154,11 @@ impl Recovery {
     /// When a record has already been replayed.
     pub fn start(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, end: LogEnd) {
         assert_eq!(self.log.last_lsn, Lsn(0), "the beginning comes first");
-        assert!(end.index <= self.base.index, "the log was checked");
         self.term = term;
         self.voted_for = voted_for;
         self.log.last_lsn = lsn;
         self.log.floor = end.index;
+        self.reached &= end.index <= self.base.index;
         self.continue_after(end);
     }
 
@@ -293,6 +294,7 @@ impl Recovery {
             // written.
             self.log.last_lsn = lsn;
             self.leave_snapshot();
+            self.log.floor = self.log.floor.min(end.index);
             self.continue_after(end);
             return Ok(());
         }
@@ -548,6 +550,21 @@ mod tests {
         recovery.committed(LogIndex(9));
         assert_eq!((recovery.log.end, version(&recovery)), (end_of(&good[8]), Some(LogIndex(9))));
         assert_eq!(recovery.void_log(), None);
+    }
+
+    #[test]
+    fn a_log_may_begin_beyond_the_snapshot_with_entries_that_it_truncates() {
+        let (good, void) = (log(9, |index| 1 + index / 5), log(12, |_| 1));
+        for covered in [4, 7] {
+            let mut recovery = loaded(&good, covered);
+            recovery.start(Lsn(10), Term(1), None, end_of(&void[9]));
+            read(&mut recovery, 11, &void[10..]);
+            recovery.truncate(Lsn(13), end_of(&void[3])).unwrap();
+            read(&mut recovery, 14, &good[4..]);
+            recovery.committed(LogIndex(9));
+            assert_eq!((recovery.log.floor, recovery.log.end), (LogIndex(4), end_of(&good[8])));
+            assert_eq!((version(&recovery), recovery.void_log()), (Some(LogIndex(9)), None));
+        }
     }
 
     #[test]

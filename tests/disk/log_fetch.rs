@@ -15,6 +15,7 @@ use kvorum_protocol::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::support::log_workload::budget;
 use crate::support::memory_disk::MemoryDisk;
 
 /// Small segments, so that there are many.
@@ -189,6 +190,40 @@ fn a_batch_that_comes_back_after_a_truncation_is_found() {
 }
 
 #[test]
+fn entries_are_found_in_a_log_that_starts_with_truncated_ones() {
+    let disk = MemoryDisk::new();
+    let mut log = Log::open(disk.handle(), WalConfig { recycle_bytes_max: 0, ..config() });
+    log.writer.set_budget(budget(true));
+    (0..30).for_each(|_| log.batch(1, 7000));
+    log.truncate(29);
+    log.enter_term();
+    (0..20).for_each(|_| log.batch(1, 7000));
+    log.writer.release(LogIndex(1));
+    log.sync();
+    let error = wal::open(disk.handle(), config(), &mut ()).err();
+    assert!(matches!(error, Some(WalError::Missing { .. })), "segments are dropped: {error:?}");
+    for from in 2..=21 {
+        let fetch = fetch(&log.batches, 2, from, 22, 1 << 20);
+        assert_eq!(check(&mut Fetcher::new(disk.handle()), &log.batches, &fetch), 22);
+    }
+}
+
+#[test]
+fn a_member_continues_after_the_segment_of_its_last_fetch_is_dropped() {
+    let disk = MemoryDisk::new();
+    let mut log = Log::open(disk.handle(), WalConfig { recycle_bytes_max: 0, ..config() });
+    (0..30).for_each(|_| log.batch(1, 7000));
+    log.sync();
+    let mut fetcher = Fetcher::new(disk.handle());
+    for index in 1..=30 {
+        check(&mut fetcher, &log.batches, &fetch(&log.batches, 2, index, index + 1, 0));
+        log.writer.release(LogIndex(index));
+        log.sync();
+    }
+    assert!(log.writer.log_bytes() <= 64 << 10);
+}
+
+#[test]
 fn a_fetch_respects_its_limits() {
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
@@ -269,7 +304,7 @@ fn compacted_entries_are_reported_and_the_rest_is_found() {
     assert!(matches!(error, WalError::Missing { .. }), "{error}");
     // The cursor's file has been deleted or recycled.
     let error = fetcher.fetch(&fetch(&log.batches, 7, 3, next, 1000)).unwrap_err();
-    assert!(matches!(error, WalError::Io { .. } | WalError::Corrupt { .. }), "{error}");
+    assert!(matches!(error, WalError::Missing { .. }), "{error}");
     check(&mut fetcher, &log.batches, &fetch(&log.batches, 7, next - 1, next, 1000));
 }
 

@@ -9,7 +9,8 @@ use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
 };
 use kvorum_storage::wal::{
-    self, Identity, LogState, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer,
+    self, Identity, LogBudget, LogState, RecordView, Recovered, RecoverySink, WalConfig, WalError,
+    Writer,
 };
 
 use super::memory_disk::MemoryDisk;
@@ -25,6 +26,12 @@ pub fn config() -> WalConfig {
         prepare_in_background: false,
         ..WalConfig::new(identity)
     }
+}
+
+/// Returns a budget that lowers no limit.
+pub fn budget(drops_truncated: bool) -> LogBudget {
+    let (segment_bytes_max, recycle_bytes_max) = (u64::MAX, u64::MAX);
+    LogBudget { segment_bytes_max, recycle_bytes_max, drops_truncated, ..LogBudget::default() }
 }
 
 /// A record, in a form that can be compared.
@@ -106,15 +113,16 @@ impl Journal {
         for (lsn, fact) in &replayed.facts {
             assert_eq!(Some(fact), self.sent.get(lsn), "lsn {lsn} was changed, or never sent");
         }
-        let first = replayed.facts.first_key_value().map_or(last.next(), |(lsn, _)| *lsn);
-        for (lsn, fact) in self.sent.range(..first.min(self.durable.next())) {
-            let Fact::Batch(bytes) = fact else { continue };
-            let header = kvorum_protocol::batch::check(bytes).unwrap();
-            assert!(header.last_index() <= self.released, "lsn {lsn} is gone too early");
-        }
         self.sent.split_off(&last.next());
         self.commits.split_off(&last.next());
         let Summed { term, voted_for, ends } = self.summed();
+        let first = replayed.facts.first_key_value().map_or(last.next(), |(lsn, _)| *lsn);
+        for (lsn, fact) in self.sent.range(..first) {
+            let Fact::Batch(bytes) = fact else { continue };
+            let end = LogEnd::of(&kvorum_protocol::batch::check(bytes).unwrap());
+            let is_needed = end.index > self.released && ends.contains(&end);
+            assert!(!is_needed, "lsn {lsn} is gone too early");
+        }
         let state = &recovered.state;
         assert_eq!((state.term, state.voted_for), (term, voted_for));
         assert_eq!(Some(&state.end), ends.last());
@@ -180,7 +188,8 @@ impl Running {
     ) -> Result<Running, WalError> {
         let mut replayed = Replayed::default();
         let config = WalConfig { snapshot_index: journal.released, ..config };
-        let (writer, recovered) = wal::open(disk.handle(), config, &mut replayed)?;
+        let (mut writer, recovered) = wal::open(disk.handle(), config, &mut replayed)?;
+        writer.set_budget(budget(true));
         journal.check(&replayed, &recovered);
         let Summed { term, ends, .. } = journal.summed();
         let lsn = recovered.last_lsn;
@@ -418,10 +427,39 @@ pub fn run_reserving_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<
     log.writer.close().map(drop)
 }
 
+/// Runs the workload of a leader that is cut off twice, and fills several segments with entries
+/// that it must truncate. They are dropped, but only after the truncation is synced.
+pub fn run_deposed_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
+    let config = WalConfig { recycle_bytes_max: 48 << 10, ..config() };
+    let mut log = Running::open_with(disk, journal, config)?;
+    for is_buffered in [false, true] {
+        if is_buffered {
+            log.writer.use_page_cache(false);
+        }
+        log.vote(journal);
+        log.batch(journal, 100);
+        log.sync(journal)?;
+        log.release(journal);
+        for _ in 0..7 {
+            (0..3).for_each(|_| log.batch(journal, 7000));
+            log.sync(journal)?;
+            log.maintain()?;
+        }
+        log.truncate(journal, usize::MAX);
+        log.batch(journal, 100);
+        log.writer.write()?;
+        log.maintain()?;
+        log.sync(journal)?;
+        log.maintain()?;
+    }
+    log.writer.close().map(drop)
+}
+
 /// A workload for one log.
 pub type Script = fn(&MemoryDisk, &mut Journal) -> Result<(), WalError>;
 
-pub const SCRIPTS: [Script; 3] = [run_script, run_cluster_script, run_reserving_script];
+pub const SCRIPTS: [Script; 4] =
+    [run_script, run_cluster_script, run_reserving_script, run_deposed_script];
 
 /// Asserts that the log recovers, accepts more records, and recovers again.
 pub fn check_recovers(

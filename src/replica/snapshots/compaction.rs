@@ -29,9 +29,6 @@ pub(super) struct Compaction {
     released: LogIndex,
     /// The archive still needs the entries after this index.
     pub archived: Option<LogIndex>,
-    /// The highest index that the log has held, and the highest that a truncation has removed.
-    highest: LogIndex,
-    truncated_end: LogIndex,
 }
 
 impl Compaction {
@@ -66,19 +63,6 @@ impl Snapshots {
 
     pub(super) fn keep_newest(&mut self, count: usize) {
         self.jobs.extend(self.kept.drain(count.min(self.kept.len())..).map(SnapshotJob::Remove));
-    }
-
-    /// Whether a snapshot is needed to free a long log that has been truncated. A segment is only
-    /// dropped once a snapshot covers the highest index that it has ever held, and it retains all
-    /// later segments until then. A snapshot below that index thus frees less than was planned.
-    pub(super) fn has_truncated_segments(&mut self, node: &Node) -> bool {
-        let (end, compaction) = (node.raft().log().end().index, &mut self.compaction);
-        if end < compaction.highest {
-            compaction.truncated_end = compaction.highest;
-        }
-        compaction.highest = compaction.highest.max(end);
-        (self.newest().next()..=node.applied()).contains(&self.compaction.truncated_end)
-            && self.log_bytes > self.log_allowance() / 2
     }
 
     pub(super) fn compact(&mut self, now: &Now, node: &mut Node) -> Option<LogIndex> {

@@ -127,13 +127,14 @@ pub struct Snapshots {
     has_failed: bool,
     counts: SnapshotCounts,
     begun_at: Instant,
-    /// Bytes of log after the newest snapshot at startup; 0 once a newer snapshot covers them.
-    recovered_bytes: u64,
-    /// Bytes appended since startup, and how many of them the newest snapshot covers.
+    /// Bytes of log after the newest snapshot that already existed when it began, or at startup.
+    backlog_bytes: u64,
+    /// Bytes appended since startup, and how many of them precede the newest snapshot's beginning.
     appended_bytes: u64,
     covered_bytes: u64,
-    /// The appended bytes that the current snapshot will cover.
+    /// The appended bytes when the current snapshot began, and how many of them were not applied.
     begun_at_bytes: u64,
+    unapplied_bytes: u64,
     /// Length of the whole log, covered or not.
     log_bytes: u64,
     throttle: Throttle,
@@ -173,10 +174,11 @@ impl Snapshots {
             has_failed: false,
             counts: SnapshotCounts::default(),
             begun_at: Instant::default(),
-            recovered_bytes: log_bytes,
+            backlog_bytes: log_bytes,
             appended_bytes: 0,
             covered_bytes: 0,
             begun_at_bytes: 0,
+            unapplied_bytes: 0,
             log_bytes,
             throttle: Throttle::default(),
             retry_at: Instant::default(),
@@ -190,7 +192,7 @@ impl Snapshots {
 
     /// Returns the size of the log that the newest snapshot does not cover.
     fn uncovered_bytes(&self) -> u64 {
-        self.recovered_bytes + self.appended_bytes - self.covered_bytes
+        self.backlog_bytes + self.appended_bytes - self.covered_bytes
     }
 
     /// Returns the snapshot status for clients.
@@ -318,7 +320,7 @@ impl Snapshots {
                     self.counts.took = now.monotonic.since(self.begun_at);
                     self.counts.bytes = snapshot.file_bytes();
                     self.incremental.on_success();
-                    self.recovered_bytes = 0;
+                    self.backlog_bytes = self.unapplied_bytes;
                     self.covered_bytes = self.begun_at_bytes;
                 }
                 self.succeed(now);
@@ -359,7 +361,7 @@ impl Snapshots {
                 // Loading may need the space of the former snapshot.
                 self.add(snapshot, node);
                 self.jobs.extend(self.loading.next_job(now, node));
-                self.recovered_bytes = 0;
+                self.backlog_bytes = 0;
                 self.covered_bytes = self.appended_bytes;
                 self.compaction.at = now.monotonic;
             }
@@ -471,6 +473,10 @@ impl Snapshots {
         self.is_wanted = false;
         self.begun_at = now.monotonic;
         self.begun_at_bytes = self.appended_bytes;
+        // A cut-off leader can have many such entries. Only a later snapshot frees their segments.
+        let log = node.raft().log();
+        let unapplied = log.uncommitted_bytes() + log.unapplied_bytes();
+        self.unapplied_bytes = unapplied.saturating_sub(log.staged_bytes()) as u64;
         self.phase = Phase::Walking(Walking::new(index, &self.sizes, now.monotonic));
     }
 

@@ -3,7 +3,7 @@
 use kvorum_core::state::State;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::{LogEnd, NodeConfig, Recovery, SessionBounds, SnapshotHead};
-use kvorum_protocol::{LogTimeMs, MemberList, Term};
+use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, MemberList, Op, Term};
 use kvorum_storage::snapshot::SnapshotError;
 
 use super::*;
@@ -93,6 +93,27 @@ fn the_snapshot_in_progress_answers_waiting_clients() {
     let expected = [Reply { to: FIRST, answer }, Reply { to: SECOND, answer }];
     assert_eq!(stage.send(SnapshotDone::Written(info(12))), expected);
     assert!(!stage.snapshots.is_taking());
+}
+
+#[test]
+fn a_snapshot_stays_due_while_the_log_is_long_with_uncommitted_entries() {
+    let (mut stage, now, head) = (Stage::new(), Now::default(), head(1));
+    let (end, config) = (head.end, NodeConfig::new(NodeId(1), head.members.clone()));
+    // Without its owner's id, recovery commits nothing by itself.
+    let mut recovery = Recovery::from_snapshot(head, State::new(1, SessionBounds::default()));
+    recovery.start(Lsn(1), end.term, None, end);
+    let mut builder = BatchBuilder::new(end.index.next());
+    builder.push(&Command::new(Op::Set { key: b"k", value: &[0; 5000] }));
+    let batch = builder.seal(end.term, end.time, end.crc).unwrap();
+    recovery.batch(Lsn(2), batch.header(), batch.bytes()).unwrap();
+    stage.node = Node::new(config, recovery, 1 << 30);
+    stage.snapshots.trigger = Trigger { log_percent: 0, log_bytes_min: 4000 };
+    stage.snapshots.note_log(8192, 8192);
+
+    stage.snapshots.begin(&now, &mut stage.node, &mut Vec::new());
+    assert!(stage.snapshots.is_current(end.index));
+    stage.send(SnapshotDone::Written(info(1)));
+    assert!(stage.snapshots.is_due(&now, &stage.node));
 }
 
 #[test]

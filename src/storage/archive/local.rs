@@ -43,11 +43,7 @@ impl Local {
             bytes_max,
             terms: order.terms.clone(),
         };
-        self.fetcher.fetch(&fetch).or_else(|_| {
-            // The last fetch may have ended in a segment that has been recycled since.
-            self.fetcher = Fetcher::new(Arc::clone(&self.disk));
-            self.fetcher.fetch(&fetch)
-        })
+        self.fetcher.fetch(&fetch)
     }
 
     /// Returns the node's newest snapshot, unless it is damaged or has just been replaced.

@@ -14,7 +14,8 @@
 //! a later one: had it been written earlier, the end would be at least `from`, because valid
 //! batches are never truncated. The scan starts in the last such segment; an earlier one would only
 //! mean more to skip. Truncations make the ends non-monotonic, so the search is linear, from the
-//! newest segment backwards.
+//! newest segment backwards. If there is no such segment, the log may start with truncated entries,
+//! so the scan starts in the oldest segment.
 //!
 //! From there, valid batches occur in index order, because each was appended after a copy of its
 //! valid predecessor. For the same reason a read position stays usable: all later valid batches
@@ -109,11 +110,45 @@ impl Fetcher {
     /// No batch could be read, because of an I/O error or corrupt or missing data. The error names
     /// the file and offset. Batches before any damage are returned without an error.
     pub fn fetch(&mut self, fetch: &Fetch) -> Result<Vec<Batch>, WalError> {
-        let mut wanted = Wanted::new(fetch);
-        if wanted.is_complete() {
+        // A read also fails if it starts in a released segment, which is dropped before or during
+        // the read. The error is final only if it recurs while no segment is dropped.
+        let mut oldest_before = None;
+        loop {
+            let read = self.read(fetch);
+            if read.is_ok() {
+                return read;
+            }
+            self.cursors.remove(&fetch.member);
+            let oldest = list_segments(&*self.disk)?.first().copied();
+            if oldest_before.replace(oldest) == Some(oldest) {
+                return read;
+            }
+        }
+    }
+
+    fn read(&mut self, fetch: &Fetch) -> Result<Vec<Batch>, WalError> {
+        if Wanted::new(fetch).is_complete() {
             return Ok(Vec::new());
         }
-        let position = self.position(fetch)?;
+        if let Some(position) = self.position(fetch)? {
+            return self.read_from(position, fetch);
+        }
+        // The entry is either dropped, or follows a truncation.
+        let oldest = self.starts.keys().next().copied().unwrap_or(1);
+        let path = self.disk.path(&segment_name(oldest.saturating_sub(1).max(1)));
+        match read_header(&*self.disk, oldest)? {
+            Some(HeaderBlock::Valid(header)) if header.commit < fetch.from => {
+                let read = self.read_from(ReadPosition::start_of(&header), fetch);
+                read.map_err(
+                    |error| if error.is_damage() { WalError::Missing { path } } else { error },
+                )
+            }
+            _ => Err(WalError::Missing { path }),
+        }
+    }
+
+    fn read_from(&mut self, position: ReadPosition, fetch: &Fetch) -> Result<Vec<Batch>, WalError> {
+        let mut wanted = Wanted::new(fetch);
         let disk = &*self.disk;
         // Read little more than the reply needs, so that the next fetch rereads little.
         let read_bytes = fetch.bytes_max.saturating_add(HEADROOM_BYTES);
@@ -130,36 +165,27 @@ impl Fetcher {
     }
 
     /// Returns the start position: the member's cursor, unless the member has skipped elsewhere.
-    fn position(&mut self, fetch: &Fetch) -> Result<ReadPosition, WalError> {
+    fn position(&mut self, fetch: &Fetch) -> Result<Option<ReadPosition>, WalError> {
         let cursor = self.cursors.get(&fetch.member).filter(|cursor| cursor.next <= fetch.from);
         let cursor = cursor.copied();
         if let Some(cursor) = cursor
             && cursor.next == fetch.from
         {
-            return Ok(cursor.position);
+            return Ok(Some(cursor.position));
         }
-        let start = self.segment_start(fetch.from)?;
-        match cursor {
+        Ok(self.segment_start(fetch.from)?.map(|start| match cursor {
             // The member skipped forward, but not beyond the cursor's segment.
             Some(Cursor { position, .. }) if position.link.sequence >= start.link.sequence => {
-                Ok(position)
+                position
             }
-            _ => Ok(start),
-        }
+            _ => start,
+        }))
     }
 
     /// Returns the start of the last segment whose header records a log end before `from`.
-    fn segment_start(&mut self, from: LogIndex) -> Result<ReadPosition, WalError> {
+    fn segment_start(&mut self, from: LogIndex) -> Result<Option<ReadPosition>, WalError> {
         let disk = &*self.disk;
-        let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
-        let mut sequences: Vec<u64> = names
-            .iter()
-            .filter_map(|name| match FileName::parse(name) {
-                FileName::Segment(sequence) => Some(sequence),
-                FileName::NoSegment | FileName::Other => None,
-            })
-            .collect();
-        sequences.sort_unstable();
+        let sequences = list_segments(disk)?;
         let oldest = sequences.first().copied().unwrap_or(1);
         self.starts.retain(|sequence, _| *sequence >= oldest);
         for sequence in sequences.into_iter().rev() {
@@ -171,10 +197,10 @@ impl Fetcher {
             let Some(HeaderBlock::Valid(header)) = header else { continue };
             self.starts.insert(sequence, header.state.end.index);
             if header.state.end.index < from {
-                return Ok(ReadPosition::start_of(&header));
+                return Ok(Some(ReadPosition::start_of(&header)));
             }
         }
-        Err(WalError::Missing { path: disk.path(&segment_name(oldest.saturating_sub(1).max(1))) })
+        Ok(None)
     }
 }
 
@@ -356,6 +382,20 @@ impl Walk<'_> {
         let lsn = self.position.link.lsn.next();
         WalError::Corrupt { path, offset, lsn, index: wanted.next, fault }
     }
+}
+
+/// Returns the sequence numbers of all segments, sorted.
+fn list_segments(disk: &dyn Disk) -> Result<Vec<u64>, WalError> {
+    let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
+    let mut sequences: Vec<u64> = names
+        .iter()
+        .filter_map(|name| match FileName::parse(name) {
+            FileName::Segment(sequence) => Some(sequence),
+            FileName::NoSegment | FileName::Other => None,
+        })
+        .collect();
+    sequences.sort_unstable();
+    Ok(sequences)
 }
 
 fn open(disk: &dyn Disk, sequence: u64, read_bytes: usize) -> Result<Window, WalError> {

@@ -141,7 +141,8 @@ impl SegmentHeader {
         if u32_at(bytes, 8) != FORMAT_VERSION {
             return HeaderBlock::Version(u32_at(bytes, 8));
         }
-        if crc32fast::hash(&bytes[..124]) != u32_at(bytes, 124) {
+        // No entry could follow the highest index.
+        if crc32fast::hash(&bytes[..124]) != u32_at(bytes, 124) || u64_at(bytes, 72) == u64::MAX {
             return HeaderBlock::Damaged;
         }
         let node = |at: usize| NodeId(u16::from_le_bytes([bytes[at], bytes[at + 1]]));

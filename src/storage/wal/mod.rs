@@ -34,6 +34,7 @@ mod recovery;
 mod repair;
 mod salvage;
 mod scan;
+mod sealed;
 mod spare;
 mod state;
 mod writer;
@@ -76,6 +77,9 @@ pub struct LogBudget {
     pub recycle_bytes_max: u64,
     /// How new segments treat the file `reserve`.
     pub reserve: ReserveUse,
+    /// Whether truncated entries are dropped before a snapshot has passed their indexes. The log
+    /// then starts beyond the snapshot, which releases up to 0.1.4 reject.
+    pub drops_truncated: bool,
 }
 
 /// The rules by which new segments get space on a full disk.

@@ -1,7 +1,6 @@
 //! Reads all segments of a directory in order and checks that they form one contiguous log.
 //! Recovery, `dump` and `verify` supply different visitors.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::sync_channel;
 
@@ -14,8 +13,8 @@ use super::layout::{FileName, HeaderBlock, RecordHeader, SegmentHeader, segment_
 use super::record::RecordView;
 use super::repair::REPAIR_TMP_NAME;
 use super::scan::{FoundRecord, InvalidRecord, Next, Position, SegmentScan, Stop};
+use super::sealed::SealedSegments;
 use super::spare::SPARE_TMP_NAME;
-use super::writer::Sealed;
 use crate::disk::{BLOCK_BYTES, Contents, Disk};
 
 pub(super) struct Files {
@@ -121,7 +120,7 @@ pub(super) enum VisitError {
 
 /// The result of reading all segments.
 pub(super) struct ReadLog {
-    pub sealed: VecDeque<Sealed>,
+    pub sealed: SealedSegments,
     /// The last segment that is in use.
     pub last: LastSegment,
     /// The segment before it, unless that is known to be durable.
@@ -149,17 +148,12 @@ pub(super) struct LastSegment {
     /// Offsets of blocks after the end that look like records.
     pub torn_blocks: Vec<usize>,
     pub ends_with_mark: bool,
-    pub last_index: LogIndex,
+    /// The lowest end of the log within the segment.
+    lowest_end: LogIndex,
 }
 
-impl LastSegment {
-    pub fn sealed(&self) -> Sealed {
-        let LastSegment { sequence, bytes, last_index, .. } = *self;
-        Sealed { sequence, bytes, last_index }
-    }
-}
-
-/// Reads the whole log. It may omit entries up to `snapshot_index`, which a snapshot covers.
+/// Reads the whole log. It may omit entries up to `snapshot_index`, which a snapshot covers, and
+/// entries that it truncates.
 pub(super) fn read_segments(
     disk: &dyn Disk,
     identity: &Identity,
@@ -286,7 +280,7 @@ impl<'a> Reader<'a> {
         {
             return self.unused(sequence, &contents);
         }
-        self.check_start(&header)?;
+        self.check_start(&header, later_segments)?;
         let visited = self.visitor.segment(&header);
         visited.map_err(|source| WalError::Output { source })?;
         let last = self.replay(contents, &header, later_segments)?;
@@ -317,7 +311,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that a segment starts exactly where the previous one ended.
-    fn check_start(&self, header: &SegmentHeader) -> Result<(), WalError> {
+    fn check_start(&self, header: &SegmentHeader, later_segments: usize) -> Result<(), WalError> {
         let Some(log) = &self.log else {
             if header.sequence == 1 && Position::at_start_of(header) != Position::default() {
                 return Err(self.corrupt(1, 0, Fault::SegmentHeader));
@@ -325,8 +319,7 @@ impl<'a> Reader<'a> {
             if header.state.check_commit(header.commit).is_err() {
                 return Err(self.corrupt(header.sequence, 0, Fault::SegmentHeader));
             }
-            // A snapshot must cover all earlier entries.
-            if header.state.end.index > self.snapshot_index {
+            if !self.covers_entries_before(header, later_segments)? {
                 let missing = segment_name(header.sequence - 1);
                 return Err(WalError::Missing { path: self.disk.path(&missing) });
             }
@@ -349,6 +342,24 @@ impl<'a> Reader<'a> {
         Err(self.corrupt(sequence, stop.offset, fault))
     }
 
+    /// Returns whether the snapshot covers the entries before the first segment, except for those
+    /// that the log goes on to truncate. Reads ahead, so that the visitor sees no incomplete log.
+    fn covers_entries_before(
+        &self,
+        first: &SegmentHeader,
+        later_segments: usize,
+    ) -> Result<bool, WalError> {
+        let index = self.snapshot_index;
+        if first.state.end.index <= index || first.commit > index {
+            return Ok(first.state.end.index <= index);
+        }
+        let sequences = Vec::from_iter((first.sequence..).take(1 + later_segments));
+        let mut search = TruncationSearch { index, is_found: None };
+        let read =
+            read_segments(self.disk, self.identity, &sequences, LogIndex(u64::MAX), &mut search);
+        search.is_found.map_or_else(|| read.map(|_| false), Ok)
+    }
+
     fn replay(
         &mut self,
         contents: Contents,
@@ -358,7 +369,7 @@ impl<'a> Reader<'a> {
         let sequence = header.sequence;
         let mut scan = SegmentScan::new(&contents, header);
         let mut group = Vec::new();
-        let mut last_index = header.state.end.index;
+        let mut lowest_end = header.state.end.index;
         let mut reported = 0;
         let stop = loop {
             let (start, position) = (scan.offset(), *scan.position());
@@ -367,7 +378,8 @@ impl<'a> Reader<'a> {
             if let Next::End(stop) = next {
                 break stop;
             }
-            last_index = last_index.max(self.visit_group(sequence, &group, scan.position())?);
+            self.visit_group(sequence, &group)?;
+            lowest_end = group.iter().filter_map(replaced_end).fold(lowest_end, LogIndex::min);
             self.read_bytes += (scan.offset() - start) as u64;
             if scan.offset() - reported >= PROGRESS_BYTES {
                 reported = scan.offset();
@@ -397,16 +409,18 @@ impl<'a> Reader<'a> {
             stop,
             torn_blocks,
             ends_with_mark,
-            last_index,
+            lowest_end,
         })
     }
 
     /// Adds a segment to the log read so far.
     fn append(&mut self, last: LastSegment, is_early: bool) {
-        let (mut sealed, mut unsynced) = (VecDeque::new(), None);
+        let (mut sealed, mut unsynced) = (SealedSegments::default(), None);
         if let Some(before) = self.log.take() {
             sealed = before.sealed;
-            sealed.push_back(before.last.sealed());
+            let LastSegment { sequence, bytes, position, .. } = before.last;
+            sealed.push(sequence, bytes, position.state.end.index);
+            sealed.truncate(last.lowest_end);
             unsynced = (is_early && last.synced == 0).then_some(before.last);
         }
         let bytes = self.read_bytes;
@@ -414,18 +428,9 @@ impl<'a> Reader<'a> {
         self.log = Some(ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes });
     }
 
-    /// Passes a group's records to the visitor, and returns their highest index.
-    fn visit_group(
-        &mut self,
-        sequence: u64,
-        group: &[FoundRecord<'_>],
-        after: &Position,
-    ) -> Result<LogIndex, WalError> {
-        let mut last_index = after.state.end.index;
+    /// Passes a group's records to the visitor.
+    fn visit_group(&mut self, sequence: u64, group: &[FoundRecord<'_>]) -> Result<(), WalError> {
         for found in group {
-            if let RecordView::Batch { header, .. } = &found.record {
-                last_index = last_index.max(header.last_index());
-            }
             self.visitor.record(found).map_err(|error| match error {
                 VisitError::Output(source) => WalError::Output { source },
                 VisitError::Replay(error) => {
@@ -435,7 +440,7 @@ impl<'a> Reader<'a> {
                 }
             })?;
         }
-        Ok(last_index)
+        Ok(())
     }
 
     fn corrupt(&self, sequence: u64, offset: usize, fault: Fault) -> WalError {
@@ -455,6 +460,39 @@ impl<'a> Reader<'a> {
         let path = self.disk.path(&segment_name(sequence));
         WalError::InvalidRecord { path, offset: offset as u64, lsn, defect }
     }
+}
+
+/// Returns the end of the log after a record that can shorten it.
+fn replaced_end(found: &FoundRecord<'_>) -> Option<LogIndex> {
+    match found.record {
+        RecordView::Truncate { end } | RecordView::Install { end } => Some(end.index),
+        _ => None,
+    }
+}
+
+/// Searches for a record that shortens the log to `index` or less. Aborts the read once it has the
+/// result.
+struct TruncationSearch {
+    index: LogIndex,
+    is_found: Option<bool>,
+}
+
+impl Visitor for TruncationSearch {
+    fn segment(&mut self, _: &SegmentHeader) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn record(&mut self, found: &FoundRecord<'_>) -> Result<(), VisitError> {
+        let is_found = replaced_end(found).is_some_and(|end| end <= self.index);
+        // Committed entries are never truncated.
+        if !is_found && found.header.commit <= self.index {
+            return Ok(());
+        }
+        self.is_found = Some(is_found);
+        Err(VisitError::Output(io::ErrorKind::Interrupted.into()))
+    }
+
+    fn progress(&mut self, _: u64, _: u64) {}
 }
 
 /// Returns whether no record shows that any part of a segment was durable. Without a valid start,
@@ -508,7 +546,10 @@ mod tests {
         let path = directory.path().join(segment_name(1));
         let mut segment = std::fs::read(&path).unwrap();
         let HeaderBlock::Valid(mut header) = SegmentHeader::decode(&segment) else { panic!() };
-        header.state.end = LogEnd { index: LogIndex(5), ..LogEnd::default() };
+        header.state.end = LogEnd { index: LogIndex(u64::MAX), ..LogEnd::default() };
+        segment[..header.encode().len()].copy_from_slice(&header.encode());
+        assert_eq!(SegmentHeader::decode(&segment), HeaderBlock::Damaged);
+        header.state.end.index = LogIndex(5);
         let bytes = header.encode();
         segment[..bytes.len()].copy_from_slice(&bytes);
         std::fs::write(&path, segment).unwrap();

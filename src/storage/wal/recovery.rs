@@ -1,6 +1,5 @@
 //! Opens a data directory: initializes it on first boot, or recovers the log.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,9 +17,10 @@ use super::reader::{
 use super::record::{RecordView, repeats};
 use super::repair::{Plan, REPAIR_NAME};
 use super::scan::{FoundRecord, Position};
+use super::sealed::SealedSegments;
 use super::spare::{Spare, prepare};
 use super::state::LogState;
-use super::writer::{Active, Sealed, Writer, start_header, start_segment};
+use super::writer::{Active, Writer, start_header, start_segment};
 use super::zeros::{Pace, write_zeros};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
@@ -281,9 +281,9 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
         bytes: spare.bytes,
         offset: SEGMENT_HEADER_BYTES as u64,
         synced: SEGMENT_HEADER_BYTES as u64,
-        last_index: LogIndex(0),
     };
-    let writer = Writer::resume(disk, config, identity, position, active, VecDeque::new(), None);
+    let sealed = SealedSegments::default();
+    let writer = Writer::resume(disk, config, identity, position, active, sealed, None);
     let recovered = Recovered {
         identity,
         first_boot: true,
@@ -306,7 +306,7 @@ fn resume(
 ) -> Result<(Writer, Recovered), WalError> {
     let ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes } = log;
     let (position, end, ends_with_mark) = (last.position, last.end, last.ends_with_mark);
-    let Sealed { sequence, bytes: segment_bytes, last_index } = last.sealed();
+    let (sequence, segment_bytes) = (last.sequence, last.bytes);
     let name = segment_name(sequence);
     let cut = torn_tail(&*disk, &last);
     let found = last.contents.len() as u64;
@@ -337,7 +337,6 @@ fn resume(
         bytes: segment_bytes,
         offset: end as u64,
         synced: end as u64,
-        last_index,
     };
     let recovered = Recovered {
         identity,

@@ -117,7 +117,7 @@ impl RecoverySink for Comparison<'_> {
             RecordView::Install { end } if end.index > self.index => {
                 return Err(ReplayError::SnapshotMissing(end.index));
             }
-            RecordView::Install { end } => *end,
+            RecordView::Install { end } | RecordView::Truncate { end } => *end,
             RecordView::Batch { header, .. } => LogEnd::of(header),
             _ => return Ok(()),
         };

@@ -10,3 +10,4 @@ mod power;
 mod repair;
 mod snapshot;
 mod space;
+mod truncation;

@@ -79,10 +79,12 @@ impl Writer {
         self.buffered.as_ref().map_or(0, |it| self.appended_bytes - it.synced_bytes)
     }
 
-    /// Whether the log itself needs a sync: for a new segment, or for a mark.
+    /// Whether the log needs a sync: for a new segment, to drop truncated ones, or for a mark.
     #[must_use]
     pub fn awaits_sync(&self) -> bool {
-        self.active.synced == 0 || self.durable == self.written.lsn
+        self.active.synced == 0
+            || self.durable < self.truncation
+            || self.durable == self.written.lsn
     }
 
     /// Returns the next sync of the buffered writes, if there are any.
@@ -117,7 +119,6 @@ impl Writer {
             .take_if(|it| it.appended_bytes <= job.appended_bytes && it.sequence == job.sequence);
         if job.sequence == self.active.sequence {
             self.active.synced = self.active.synced.max(job.offsets[1]);
-            self.release(self.released);
         }
         Ok(())
     }

@@ -49,6 +49,8 @@ impl Writer {
     pub fn maintain(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
         let look = self.check_log_exists(now)?;
+        // A sync or a new budget may have made more segments unnecessary.
+        self.release(self.released);
         let spares = self.maintain_spares(now);
         let retry = self.refused.as_mut().and_then(|refused| {
             let retry_at = *refused.retry_at.get_or_insert(now + RETRY_PAUSE);

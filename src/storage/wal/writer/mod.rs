@@ -4,7 +4,6 @@ mod background;
 mod capacity;
 mod maintenance;
 
-use std::collections::VecDeque;
 use std::io::{Error, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +21,8 @@ use super::layout::{
 };
 use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_state};
 use super::scan::Position;
-use super::spare::{Released, Spare, Spares};
+use super::sealed::SealedSegments;
+use super::spare::{Spare, Spares};
 use super::state::LogState;
 use crate::dirty_flag;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
@@ -46,10 +46,14 @@ pub struct Writer {
     wanted_bytes: u64,
     /// Set for a while after the disk had no space for a segment of `wanted_bytes`.
     denied_until: Option<Instant>,
-    /// Segments before the active one, oldest first.
-    sealed: VecDeque<Sealed>,
+    /// The segments before the active one.
+    sealed: SealedSegments,
     /// The index up to which they may be dropped.
     released: LogIndex,
+    /// The last record that has truncated entries of sealed segments.
+    truncation: Lsn,
+    /// See [`LogBudget::drops_truncated`](super::LogBudget::drops_truncated).
+    drops_truncated: bool,
     /// `Some` if the writes go to the page cache.
     buffered: Option<Buffered>,
     /// Staged records, each with space for its header. Starts at a block boundary.
@@ -88,17 +92,6 @@ pub(super) struct Active {
     pub offset: u64,
     /// Everything before this offset is durable.
     pub synced: u64,
-    /// Highest index that this segment holds, or held before a truncation.
-    pub last_index: LogIndex,
-}
-
-/// A segment that is full.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sealed {
-    pub sequence: u64,
-    pub bytes: u64,
-    /// Highest index that it holds, or held before a truncation.
-    pub last_index: LogIndex,
 }
 
 struct Staged {
@@ -123,7 +116,7 @@ impl Writer {
         identity: Identity,
         position: Position,
         active: Active,
-        sealed: VecDeque<Sealed>,
+        sealed: SealedSegments,
         spare: Option<Spare>,
     ) -> Writer {
         let kept_bytes_max = config.recycle_bytes_max;
@@ -142,6 +135,8 @@ impl Writer {
             denied_until: None,
             sealed,
             released: LogIndex(0),
+            truncation: Lsn(0),
+            drops_truncated: false,
             buffered: None,
             buffer: AlignedBuffer::new(),
             staged: Vec::new(),
@@ -329,7 +324,7 @@ impl Writer {
     /// Bytes of all segments that hold records.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
-        self.sealed.iter().map(|sealed| sealed.bytes).sum::<u64>() + self.active.offset
+        self.sealed.bytes() + self.active.offset
     }
 
     /// Returns the directory.
@@ -396,17 +391,18 @@ impl Writer {
         Ok(self.durable)
     }
 
-    /// Releases the sealed segments with no entries after `index`, which a snapshot covers.
-    /// [`maintain`](Writer::maintain) recycles or removes them.
+    /// Releases the sealed segments whose entries a snapshot at `index` covers, or that are
+    /// truncated. [`maintain`](Writer::maintain) recycles or removes them.
     pub fn release(&mut self, index: LogIndex) {
         self.released = index;
         // After a power failure, the log may end in the segment before an early one.
         let kept = usize::from(self.active.synced == 0);
+        // Recovery can do without truncated entries only if it finds their truncation.
+        let drops_truncated = self.drops_truncated && self.truncation <= self.durable;
         while self.sealed.len() > kept
-            && let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index)
+            && let Some(oldest) = self.sealed.pop_covered(index, drops_truncated)
         {
-            self.spares.release(Released { sequence: oldest.sequence, bytes: oldest.bytes });
-            self.sealed.pop_front();
+            self.spares.release(oldest);
         }
     }
 
@@ -438,8 +434,9 @@ impl Writer {
             self.buffer.as_mut_slice()[place].copy_from_slice(&bytes);
             let (lsn, commit, state) = (record.lsn, record.commit, record.state);
             written = Position { lsn, chain: crc, commit, state };
-            let index = state.end.index;
-            self.active.last_index = self.active.last_index.max(index);
+            if self.sealed.truncate(state.end.index) {
+                self.truncation = lsn;
+            }
         }
         self.buffer.pad_to(BLOCK_BYTES);
         let length = self.buffer.len() as u64;
@@ -531,7 +528,7 @@ impl Writer {
             None => spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?,
         }
         self.refused = None;
-        let Active { sequence: full, bytes, last_index, .. } = self.active;
+        self.sealed.push(self.active.sequence, self.active.bytes, self.written.state.end.index);
         self.filled = spare.filled;
         self.config.segment_bytes_max = self.budgeted_bytes_max;
         self.active = Active {
@@ -540,9 +537,7 @@ impl Writer {
             bytes: spare.bytes,
             offset: SEGMENT_HEADER_BYTES as u64,
             synced: if is_early { 0 } else { SEGMENT_HEADER_BYTES as u64 },
-            last_index: self.written.state.end.index,
         };
-        self.sealed.push_back(Sealed { sequence: full, bytes, last_index });
         self.marked = true;
         Ok(())
     }
