@@ -69,6 +69,16 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
     }
 }
 
+/// Like `resize`, and leaves `claimed_bytes` free for the rest of a snapshot. Not every file system
+/// can allocate that snapshot at once.
+pub(crate) fn refill(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
+    if claimed_bytes == 0 {
+        return resize(disk, bytes);
+    }
+    let unclaimed = disk.free_bytes()?.saturating_sub(claimed_bytes.saturating_add(LEFT_BYTES));
+    resize(disk, bytes.min(size(disk).saturating_add(unclaimed)))
+}
+
 /// Shrinks the reserve so that `bytes` are free, unless less than `kept_bytes` would remain.
 pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Result<()> {
     match size(disk).checked_sub(bytes.saturating_sub(disk.free_bytes()?)) {

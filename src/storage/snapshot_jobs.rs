@@ -217,7 +217,8 @@ impl SnapshotWork {
                 }
             }
             SnapshotJob::Reserve(bytes) => {
-                if let Err(error) = reserve::resize(&*self.disk, bytes) {
+                let claimed = self.receiver.unwritten_bytes();
+                if let Err(error) = reserve::refill(&*self.disk, bytes, claimed) {
                     log::debug!("cannot allocate the reserve: {error}");
                 }
             }

@@ -58,6 +58,12 @@ impl SnapshotReceiver {
         self.arriving = None;
     }
 
+    /// Returns the bytes of the current transfer that are not in its file yet.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        let Some(((_, total_bytes, _), incoming)) = &self.arriving else { return 0 };
+        total_bytes.saturating_sub(incoming.file.offset)
+    }
+
     /// Aborts a transfer that the log has overtaken by reaching `index`.
     pub(crate) fn abort_up_to(&mut self, index: LogIndex) {
         self.arriving.take_if(|(_, incoming)| incoming.index <= index);

@@ -1,10 +1,12 @@
 //! Writing and receiving snapshots with a power cut or an I/O error at each operation, and on a
 //! full disk.
 
+use kvorum::core::SessionBounds;
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
+use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use kvorum_protocol::peer::SnapshotChunk;
-use kvorum_protocol::{LogIndex, Term};
+use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 use crate::support::snapshot_workload::{CLUSTER, Contents, Living, load};
@@ -160,6 +162,27 @@ fn a_received_snapshot_that_is_not_loaded_is_removed() {
     assert_eq!(receiver.take(&whole).unwrap(), Some(sent.bytes));
     let (info, _) = receiver.finish(CLUSTER).unwrap();
     assert_eq!(snapshot::list(&disk).unwrap(), [info]);
+}
+
+#[test]
+fn the_reserve_leaves_the_space_of_an_arriving_snapshot() {
+    let (sender, disk) = (MemoryDisk::new(), MemoryDisk::new());
+    let sent = Living::new(2000, 200).write_snapshot(sender.handle(), 4096).unwrap();
+    let bytes = sender.contents(&snapshot::snapshot_name(sent.index));
+    assert!(bytes.len() > 128 << 10, "the reserve always leaves the space for a small file");
+    disk.set_space(Some(4 << 20));
+    let mut work = SnapshotWork::new(disk.handle(), CLUSTER, SessionBounds::default());
+    let mut has_arrived = false;
+    for (offset, part) in (0..).step_by(4096).zip(bytes.chunks(4096)) {
+        let (term, index, total_bytes, bytes) =
+            (Term(1), sent.index, sent.bytes, part.to_vec().into());
+        let part =
+            SnapshotChunk { term, index, index_term: term, total_bytes, file: 1, offset, bytes };
+        for job in [SnapshotJob::Reserve(8 << 20), SnapshotJob::Part(NodeId(2), part)] {
+            work.handle(job, &mut |done| has_arrived |= matches!(done, SnapshotDone::Arrived(..)));
+        }
+    }
+    assert!(has_arrived);
 }
 
 mod slow {
