@@ -74,6 +74,8 @@ pub struct Usage {
     pub sessions: u64,
     /// The current and the next segment of the log.
     pub open_segments: u64,
+    /// The amount by which the current one is longer than the next, as after a very large write.
+    pub segment_surplus: u64,
     /// Whether the members evict keys, so that a small one may grow at the expense of large ones.
     pub evicts: bool,
 }
@@ -170,7 +172,8 @@ impl Budget {
         let open = usage.open_segments.max(2 * segment) * volume.members;
         let rest = volume.usable(open + 2 * usage.sessions);
         // Two segments suffice on a tiny disk, with a snapshot for each one.
-        let total = rest - rest.min(open) / 2;
+        let ordinary = usage.open_segments.saturating_sub(usage.segment_surplus).max(2 * segment);
+        let total = rest - rest.min(ordinary * volume.members) / 2;
 
         let floor = usage.floor.unwrap_or(usage.data);
         // The need for snapshots and the log is the lower of two linear functions of the data.
@@ -246,6 +249,14 @@ mod tests {
 
     fn alone(capacity: u64, usage: Usage) -> Budget {
         Budget::of(Volumes { data: Volume::exclusive(capacity), values: None }, usage)
+    }
+
+    #[test]
+    fn a_segment_that_a_large_write_has_enlarged_counts_once() {
+        let enlarged =
+            Usage { open_segments: 45 * MIB, segment_surplus: 25 * MIB, ..usage(MIB, None) };
+        let ordinary = alone(55 * MIB, usage(MIB, None));
+        assert_eq!(alone(80 * MIB, enlarged).data_max, ordinary.data_max);
     }
 
     #[test]

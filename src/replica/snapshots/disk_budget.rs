@@ -43,8 +43,8 @@ impl Snapshots {
         self.jobs.extend(bytes.map(SnapshotJob::Reserve));
     }
 
-    /// Returns the sizes from which the budget follows.
-    pub(crate) fn usage(&self, node: &Node, open_segments: u64) -> Usage {
+    /// Returns the sizes from which the budget follows, given those of the log's open segments.
+    pub(crate) fn usage(&self, node: &Node, [active, next]: [u64; 2]) -> Usage {
         let databases = &node.store().databases;
         // The limit depends on the floor, so a member that lacks data expects the leader's.
         let leader = node.leader().map(|id| node.replicated().report_of(id).capacity);
@@ -57,7 +57,8 @@ impl Snapshots {
             prefers_incremental: self.incremental.is_preferred(node),
             was_incremental: self.incremental.was_incremental(),
             sessions: session_bytes(node),
-            open_segments,
+            open_segments: active + next,
+            segment_surplus: active.saturating_sub(next),
             evicts: node.config().evicts_any(),
         }
     }

@@ -67,7 +67,7 @@ pub struct LogStatus {
     /// Bytes of all segments that hold records.
     pub log_bytes: u64,
     /// The length of the active segment and of the next one.
-    pub open_bytes: u64,
+    pub open_bytes: [u64; 2],
 }
 
 /// Writes one group at a time.

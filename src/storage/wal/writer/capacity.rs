@@ -40,11 +40,11 @@ impl Writer {
         self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);
     }
 
-    /// Returns the length of the active segment and of the next one.
+    /// Returns the lengths of the active segment and of the next one.
     #[must_use]
-    pub fn open_bytes(&self) -> u64 {
+    pub fn open_bytes(&self) -> [u64; 2] {
         let planned = || self.config.segment_bytes(self.active.sequence + 1);
-        self.active.bytes + self.spares.ready(0).map_or_else(planned, |spare| spare.bytes)
+        [self.active.bytes, self.spares.ready(0).map_or_else(planned, |spare| spare.bytes)]
     }
 
     /// Returns the next segment, if it is ready.
