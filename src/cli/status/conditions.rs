@@ -16,6 +16,8 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
     let mut lines =
         Vec::from_iter(COMMON.into_iter().filter_map(|name| difference(rows, name, None)));
     let has_difference = !lines.is_empty();
+    // It corrects the advice of the conditions, so it comes before them.
+    lines.extend(limit_of_minority(rows));
     lines.extend(difference(rows, "memory_max", None));
     lines.extend(difference(rows, "database_limits", Some("none")));
     for row in rows {
@@ -43,7 +45,6 @@ pub(super) fn warnings(rows: &[Row], of_machines: Conditions) -> Vec<String> {
             )
         }));
     }
-    lines.extend(limit_of_minority(rows));
     lines
 }
 
@@ -63,7 +64,7 @@ fn limit_of_minority(rows: &[Row]) -> Option<String> {
     }
     Some(format!(
         "no majority can store writes, because {silent} is down and the disk of {full} is too \
-         small; start the first, or free space on the second, before you delete any key"
+         small; start {silent}, or free space on {full}, before you delete any key"
     ))
 }
 

@@ -331,7 +331,12 @@ impl Archiver {
                 return Ok(batches);
             }
             Ok(_) => {}
-            Err(error @ (WalError::Corrupt { .. } | WalError::Missing { .. })) => {
+            Err(error @ WalError::Missing { .. }) => log::warn!(
+                "cannot archive the log: {}, usually because the data disk has needed its space; \
+                 enlarge that disk, or use a faster archive",
+                error.finding()
+            ),
+            Err(error @ WalError::Corrupt { .. }) => {
                 log::error!("cannot archive the log: {}", error.finding());
             }
             Err(error) => return Err(error.into()),

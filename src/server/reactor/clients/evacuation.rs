@@ -54,7 +54,8 @@ impl Clients {
             self.services().for_each(|mut service| service.evacuate());
         }
         if closed > 0 {
-            log::warn!("closed {closed} connections, so that their clients try another node");
+            let noun = if closed == 1 { "connection" } else { "connections" };
+            log::warn!("closed {closed} {noun}, so that the clients try another node");
         }
     }
 }
