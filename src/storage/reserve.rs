@@ -51,14 +51,16 @@ fn size(disk: &dyn Disk) -> u64 {
     disk.open_to_read(RESERVE_NAME).and_then(|file| file.bytes()).unwrap_or(0)
 }
 
-/// Changes the size of the reserve, as far as the free space allows.
-pub(crate) fn resize(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+/// Changes the size of the reserve, as far as the free space allows. Leaves `claimed_bytes` free
+/// for the rest of a snapshot, which not every file system can allocate at once.
+pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
     // Removing blocks that a copy shares would free nothing.
     if !disk.unshare(RESERVE_NAME) {
         disk.remove(RESERVE_NAME)?;
     }
     let size = size(disk);
-    let bytes = bytes.min(size.saturating_add(disk.free_bytes()?.saturating_sub(LEFT_BYTES)));
+    let unclaimed = disk.free_bytes()?.saturating_sub(claimed_bytes.saturating_add(LEFT_BYTES));
+    let bytes = bytes.min(size.saturating_add(unclaimed));
     if size == bytes {
         return Ok(());
     }
@@ -69,20 +71,10 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Like `resize`, and leaves `claimed_bytes` free for the rest of a snapshot. Not every file system
-/// can allocate that snapshot at once.
-pub(crate) fn refill(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
-    if claimed_bytes == 0 {
-        return resize(disk, bytes);
-    }
-    let unclaimed = disk.free_bytes()?.saturating_sub(claimed_bytes.saturating_add(LEFT_BYTES));
-    resize(disk, bytes.min(size(disk).saturating_add(unclaimed)))
-}
-
 /// Shrinks the reserve so that `bytes` are free, unless less than `kept_bytes` would remain.
 pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Result<()> {
     match size(disk).checked_sub(bytes.saturating_sub(disk.free_bytes()?)) {
-        Some(rest) if rest >= kept_bytes => resize(disk, rest),
+        Some(rest) if rest >= kept_bytes => resize(disk, rest, 0),
         _ => Ok(()),
     }
 }
@@ -112,7 +104,7 @@ pub(crate) fn claim(disk: &dyn Disk, bytes: u64) -> Result<bool, u64> {
     let replaced = snapshot::list(disk).iter().flatten().map(SnapshotInfo::file_bytes).sum();
     let kept = kept_bytes(bytes, free + size, replaced)?;
     // A full copy-on-write file system may refuse to truncate a file.
-    let has_remainder = kept > 0 && resize(disk, kept).is_ok();
+    let has_remainder = kept > 0 && resize(disk, kept, 0).is_ok();
     if !has_remainder && size > 0 {
         // If this fails, the snapshot fails with the same cause or does not need the space.
         _ = disk.remove(RESERVE_NAME);

@@ -218,7 +218,7 @@ impl SnapshotWork {
             }
             SnapshotJob::Reserve(bytes) => {
                 let claimed = self.receiver.unwritten_bytes();
-                if let Err(error) = reserve::refill(&*self.disk, bytes, claimed) {
+                if let Err(error) = reserve::resize(&*self.disk, bytes, claimed) {
                     log::debug!("cannot allocate the reserve: {error}");
                 }
             }
