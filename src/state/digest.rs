@@ -114,6 +114,12 @@ pub fn elements(key: KeyPrint, sum: u64) -> u64 {
     sum.wrapping_mul(key.0 << 1 | 1)
 }
 
+/// The term of a large collection, from the sum of its elements' hashes.
+#[inline(always)]
+pub(crate) fn large_item(key: KeyPrint, version: LogIndex, sum: u64) -> u64 {
+    item(key, version, &[]).wrapping_add(elements(key, sum))
+}
+
 /// The term of a session without its outcomes. Its last log time is that of its last use.
 #[inline]
 pub fn session(id: LogIndex, window: u32, first: u64, last_used: LogIndex) -> u64 {

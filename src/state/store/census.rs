@@ -6,7 +6,7 @@
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{SLOTS, Totals};
 
-use super::databases::data_bytes_of;
+use super::databases::key_bytes_of;
 use super::slots::{SlotState, slot_of};
 use super::{Item, KeyHash, bucket_of};
 
@@ -21,8 +21,14 @@ pub(super) struct Count {
 impl Count {
     #[inline(always)]
     pub(super) fn of(item: &Item) -> Count {
+        Count::with_size(item, item.size())
+    }
+
+    /// Like `of`, given the [size](Item::size) of the value.
+    #[inline(always)]
+    pub(super) fn with_size(item: &Item, size: u64) -> Count {
         let deadlines = usize::from(item.deadline().is_some());
-        Count { items: 1, deadlines, bytes: data_bytes_of(item) }
+        Count { items: 1, deadlines, bytes: key_bytes_of(item) + size }
     }
 
     fn add(&mut self, other: Count) {

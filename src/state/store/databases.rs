@@ -15,24 +15,33 @@ use crate::digest::{KeyPrint, Sum};
 /// Returns an item's part of [`Databases::data_bytes`].
 #[inline(always)]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
+    key_bytes_of(item) + item.size()
+}
+
+/// Like [`data_bytes_of`], without the value.
+#[inline(always)]
+pub(super) fn key_bytes_of(item: &Item) -> u64 {
     let overhead = KEY_OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
-    (item.key().len() + overhead) as u64 + item.size()
+    (item.key().len() + overhead) as u64
 }
 
 /// Returns an item's part of [`Size::Memory`]. Entries are checked against it, so it is an estimate
 /// that all nodes share, and that can only change with a cluster version.
 #[inline(always)]
 pub(super) fn memory_of(item: &Item) -> u64 {
+    memory_with(item, item.value_len(), super::item::large_bytes(item))
+}
+
+/// Like [`memory_of`], given the length of the value and the memory of a large collection.
+#[inline(always)]
+pub(super) fn memory_with(item: &Item, value_len: usize, large_bytes: usize) -> u64 {
     const HEADER_BYTES: usize = 16;
     const TABLE_BYTES: usize = 16;
     const DEADLINE_BYTES: usize = 8;
     const EXPIRY_INDEX_BYTES: usize = 32;
     let deadlines = usize::from(item.deadline().is_some());
-    let own = HEADER_BYTES + deadlines * DEADLINE_BYTES + item.key().len() + item.value_len();
-    (size_class(own)
-        + TABLE_BYTES
-        + deadlines * EXPIRY_INDEX_BYTES
-        + super::item::large_bytes(item)) as u64
+    let own = HEADER_BYTES + deadlines * DEADLINE_BYTES + item.key().len() + value_len;
+    (size_class(own) + TABLE_BYTES + deadlines * EXPIRY_INDEX_BYTES + large_bytes) as u64
 }
 
 /// A measure of the data that follows from the applied entries alone.

@@ -228,8 +228,7 @@ impl Item {
     #[inline(always)]
     pub(super) fn value_term(&self, key: KeyPrint) -> u64 {
         match self.is_large() {
-            true => digest::item(key, self.version(), &[])
-                .wrapping_add(digest::elements(key, self.value_print())),
+            true => digest::large_item(key, self.version(), self.value_print()),
             false => digest::of_prints(key, self.version(), self.value_print()),
         }
     }

@@ -120,10 +120,15 @@ impl Item {
     /// Returns [`LazyValue::spillable_len`], or 0 if the item cannot be cold.
     #[inline(always)]
     pub(crate) fn spillable_len(&self) -> u64 {
-        let len = match self.resident_large() {
+        self.spillable_part(match self.resident_large() {
             Some(large) => spillable_len_of(large),
             None => self.size(),
-        };
+        })
+    }
+
+    /// Returns `len` if that much of the value can be cold, and otherwise 0.
+    #[inline(always)]
+    pub(super) fn spillable_part(&self, len: u64) -> u64 {
         if len >= COLD_VALUE_BYTES_MIN as u64 && self.can_be_cold() { len } else { 0 }
     }
 

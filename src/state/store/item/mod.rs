@@ -575,7 +575,9 @@ impl Item {
 
     #[inline(always)]
     fn value_start(&self) -> *mut u8 {
-        self.header.as_ptr().wrapping_add(value_at(self.shape(), self.key_len()))
+        // SAFETY: the value is within the allocation. Unlike with `wrapping_add`, the compiler
+        // knows that the address is not null, so a test for a reference need not compute it.
+        unsafe { self.header.add(value_at(self.shape(), self.key_len())).as_ptr() }
     }
 
     /// Returns the address of the item's reference, if it has this type.

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns each combination of the optional fields, with narrow and wide headers.
-fn all_metadata() -> impl Iterator<Item = (LogIndex, Fields)> {
+pub(super) fn all_metadata() -> impl Iterator<Item = (LogIndex, Fields)> {
     let last = VERSION_END.0 - 1;
     let versions = [(5, 5), (1 << 32, 1), (1 << 32, 0), (1 << 40, 1 << 40), (last, 3), (3, 9)];
     versions.into_iter().flat_map(|(version, created)| {
