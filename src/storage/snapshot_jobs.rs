@@ -275,7 +275,7 @@ impl SnapshotWork {
     fn shortage(&self, available: u64, needed: u64) -> SnapshotError {
         let text = format!("{available} bytes are available for a snapshot, {needed} are needed");
         let source = io::Error::new(io::ErrorKind::StorageFull, text);
-        SnapshotError::Io { action: "write", path: self.disk.path(""), source }
+        SnapshotError::Io { action: "write a snapshot in", path: self.disk.path(""), source }
     }
 
     fn write(

@@ -8,6 +8,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{OUTPUT_TIMEOUT, Process};
 use crate::support::resources::resident_bytes;
 use crate::support::server::{Server, kvorum};
+use crate::support::until;
 
 const MIB: u64 = 1 << 20;
 
@@ -120,6 +121,25 @@ mod slow {
         assert_eq!(cluster.text(one).ask("SET after install"), "OK");
         cluster.wait_until_applied(&[1, 2, 3]);
         assert_eq!(cluster.text(other).ask("GET after"), "VALUE install");
+    }
+
+    #[test]
+    fn a_start_without_the_snapshot_says_to_put_it_back() {
+        let mut server = Server::start(&["--snapshot-log-bytes-min", "1mb"]);
+        let load = ["--key-space", "10", "--value-bytes", "100000", "--requests", "200"];
+        until("the first segment is dropped", || {
+            assert!(start_load(server.address(), &load).wait().success());
+            (!server.data().join("segment-0000000000000001.log").exists()).then_some(())
+        });
+        server.kill();
+        let paths = fs::read_dir(server.data()).unwrap().map(|entry| entry.unwrap().path());
+        let snapshots = Vec::from_iter(paths.filter(|it| it.extension() == Some("kv".as_ref())));
+        snapshots.iter().for_each(|it| fs::rename(it, it.with_extension("aside")).unwrap());
+        let Err(exit) = Server::try_start(server.data(), &[]) else { panic!("it has started") };
+        assert!(exit.stderr.contains("has no snapshot; if a snapshot-*"), "{}", exit.stderr);
+        snapshots.iter().for_each(|it| fs::rename(it.with_extension("aside"), it).unwrap());
+        server.start_again();
+        server.wait_for_status("keys", |keys| keys == 10);
     }
 
     #[test]

@@ -135,9 +135,18 @@ fn read(
         Err(error @ (WalError::Missing { .. } | WalError::InvalidRecord { .. }))
             if error.is_damage() =>
         {
+            let identity_path = disk.path(wal::IDENTITY_NAME);
             if damaged.is_none() && snapshot::has_unlisted_links(&**disk) {
                 log::error!(
                     "{} has snapshot-*.cold files without their snapshot-*.keys file; put it back",
+                    config.data.display()
+                );
+            } else if damaged.is_none()
+                && snapshot_index == LogIndex(0)
+                && matches!(&error, WalError::Missing { path } if *path != identity_path)
+            {
+                log::error!(
+                    "{} has no snapshot; if a snapshot-* file was removed, put it back",
                     config.data.display()
                 );
             }
