@@ -281,6 +281,33 @@ fn disk_too_small(condition: Condition) {
     ward.check_end(condition);
 }
 
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_member_resumes_by_replacing_a_segment_that_a_large_write_has_enlarged() {
+        let Some((ward, disk)) = with_log_disk() else { return };
+        let (mut client, value) = (ward.resp(2), "v".repeat(500_000));
+        for key in 0..12 {
+            assert_eq!(ask(&mut client, &format!("SET large{key} {value}")), "+OK");
+        }
+        // The log holds this value, but the data does not.
+        let unstored = "v".repeat(40_000_000);
+        assert_eq!(ask(&mut client, &format!("SETNX large0 {unstored}")), ":0");
+        let has_long_segment = || {
+            let files = fs::read_dir(disk.path().join("data")).unwrap();
+            files.filter_map(|it| it.ok()?.metadata().ok()).any(|it| it.len() > 40_000_000)
+        };
+        // A snapshot during the filling would lose its reserve to the ballast.
+        assert_eq!(ask(&mut ward.resp(1), "SAVE"), "+OK");
+        assert_eq!(ask(&mut client, "SET after snapshot"), "+OK");
+        assert!(has_long_segment());
+        let _ballast = disk.fill();
+        until("the segment is dropped", || (!has_long_segment()).then_some(()));
+        ward.check_end(Condition::DiskTooSmall);
+    }
+}
+
 fn no_inodes(condition: Condition) {
     let Some(disk) = disk::is_allowed().then(|| SmallDisk::with_inodes(256, 200)) else { return };
     let mut ward = Ward::prepare(&[], &[]);

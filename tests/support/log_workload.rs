@@ -455,11 +455,46 @@ pub fn run_deposed_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
     log.writer.close().map(drop)
 }
 
+/// Returns the budget of a member that has stopped for lack of space.
+pub fn stopped_budget() -> LogBudget {
+    LogBudget { segment_bytes_max: 0, recycle_bytes_max: 0, seals_oversized: true, ..budget(true) }
+}
+
+/// Runs the workload of a member that stops twice for lack of space, and seals its oversized
+/// segments: an active one with an unsynced record, and then the spare.
+pub fn run_stopped_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
+    let config = WalConfig { segment_bytes_min: 48 << 10, ..config() };
+    let mut log = Running::open_with(disk, journal, config)?;
+    log.vote(journal);
+    for is_buffered in [false, true] {
+        if is_buffered {
+            log.writer.use_page_cache(false);
+        }
+        log.writer.set_budget(budget(true));
+        for _ in 0..7 {
+            log.batch(journal, 7000);
+            log.sync(journal)?;
+            log.maintain()?;
+        }
+        log.batch(journal, 100);
+        log.writer.write()?;
+        log.writer.set_budget(stopped_budget());
+        for _ in 0..6 {
+            log.maintain()?;
+        }
+        log.vote(journal);
+        log.sync(journal)?;
+        log.release(journal);
+        log.maintain()?;
+    }
+    log.writer.close().map(drop)
+}
+
 /// A workload for one log.
 pub type Script = fn(&MemoryDisk, &mut Journal) -> Result<(), WalError>;
 
-pub const SCRIPTS: [Script; 4] =
-    [run_script, run_cluster_script, run_reserving_script, run_deposed_script];
+pub const SCRIPTS: [Script; 5] =
+    [run_script, run_cluster_script, run_reserving_script, run_deposed_script, run_stopped_script];
 
 /// Asserts that the log recovers, accepts more records, and recovers again.
 pub fn check_recovers(

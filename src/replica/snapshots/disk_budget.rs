@@ -1,6 +1,7 @@
 //! Estimates the size of snapshots, and applies the decisions of [`Space`](super::space::Space) to
 //! the snapshots and the log.
 
+use kvorum_core::conditions::Condition;
 use kvorum_core::state::store::Size;
 use kvorum_core::state::store::tier::Tier;
 use kvorum_core::{Instant, Node};
@@ -152,6 +153,9 @@ impl Snapshots {
             // therefore dropped only if space is short, because the member could otherwise stop.
             drops_truncated: node.state().metadata.rules().drops_truncated_segments
                 || self.space.is_exceeded_by(files),
+            // They lower the limit, and a member that has stopped at it would never fill them.
+            seals_oversized: node.raft().health().conditions().has(Condition::DiskTooSmall)
+                && node.raft().log().staged_bytes() == 0,
         }
     }
 

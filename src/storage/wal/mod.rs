@@ -80,6 +80,9 @@ pub struct LogBudget {
     /// Whether truncated entries are dropped before a snapshot has passed their indexes. The log
     /// then starts beyond the snapshot, which releases up to 0.1.4 reject.
     pub drops_truncated: bool,
+    /// Whether oversized segments are sealed before they are full, so that they can be dropped.
+    /// That withdraws their capacity, so the member must not accept batches meanwhile.
+    pub seals_oversized: bool,
 }
 
 /// The rules by which new segments get space on a full disk.

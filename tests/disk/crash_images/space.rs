@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use kvorum::core::NextSegment;
-use kvorum::wal::{WalConfig, WalError, footprint};
+use kvorum::wal::{LogBudget, WalConfig, WalError, footprint};
 
-use crate::support::log_workload::{Journal, Running, config};
+use crate::support::log_workload::{Journal, Running, config, stopped_budget};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 
 const VALUE_BYTES: usize = 3000;
@@ -306,4 +306,62 @@ fn a_mark_is_set_once_after_a_second_without_writes() {
     let bytes = disk.contents("segment-0000000000000001.log");
     let records = bytes.chunks(4096).filter(|block| block.starts_with(b"KVR1")).count();
     assert_eq!(records, 4, "two votes, and a mark behind each");
+}
+
+/// Returns a log with a record, whose two open segments are much longer than [`stopped_budget`]
+/// allows.
+fn oversized(disk: &MemoryDisk, journal: &mut Journal) -> Running {
+    let config = WalConfig { segment_bytes_min: 96 << 10, segment_bytes_max: 96 << 10, ..config() };
+    let mut log = Running::open_with(disk, journal, config).unwrap();
+    log.vote(journal);
+    log.batch(journal, VALUE_BYTES);
+    log.sync(journal).unwrap();
+    log.maintain().unwrap();
+    log
+}
+
+/// Runs the maintenance that is due at `now`.
+fn maintain_at(log: &mut Running, now: Instant) {
+    assert!((0..8).any(|_| log.writer.maintain(now).unwrap() != Some(now)), "it never rests");
+}
+
+#[test]
+fn only_a_stopped_member_replaces_its_oversized_segments() {
+    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    let mut log = oversized(&disk, &mut journal);
+    disk.set_space(Some(2 * (96 << 10) + 8192));
+    log.writer.set_budget(LogBudget { seals_oversized: false, ..stopped_budget() });
+    maintain_at(&mut log, now);
+    assert_eq!(log.writer.open_bytes(), [96 << 10; 2]);
+    // The third segment needs the space of the first, and so a snapshot.
+    log.writer.set_budget(stopped_budget());
+    maintain_at(&mut log, now);
+    assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
+    log.release(&mut journal);
+    maintain_at(&mut log, now);
+    assert_eq!(log.writer.next_segment(), NextSegment::Ready);
+    let [active, next] = log.writer.open_bytes();
+    assert!(active == next && active <= 32 << 10 && log.writer.log_bytes() < active);
+    Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
+}
+
+#[test]
+fn an_early_rollover_whose_header_lacks_space_is_completed_before_any_record() {
+    for has_record in [false, true] {
+        let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+        let mut log = oversized(&disk, &mut journal);
+        log.writer.set_budget(stopped_budget());
+        disk.fail_next(Operation::Write, 0, Failure::Full);
+        maintain_at(&mut log, now);
+        assert_eq!((log.writer.room(), log.writer.next_segment()), (0, NextSegment::Lacking));
+        log.writer.set_budget(LogBudget { seals_oversized: false, ..stopped_budget() });
+        if has_record {
+            log.vote(&mut journal);
+            log.sync(&mut journal).unwrap();
+        } else {
+            maintain_at(&mut log, now + Duration::from_secs(1));
+        }
+        assert!(log.writer.room() > 0 && log.writer.log_bytes() > 96 << 10);
+        Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
+    }
 }

@@ -91,6 +91,12 @@ impl Spares {
         check_space(&*self.disk, bytes, own_bytes, self.reserve.kept_bytes).is_ok()
     }
 
+    /// Whether a segment of `bytes` is too long to keep, now that new ones have `usual_bytes`. It
+    /// was made for a large batch, or when the disk had more space.
+    pub fn is_oversized(&self, bytes: u64, usual_bytes: u64) -> bool {
+        bytes > self.kept_bytes_max.max(2 * usual_bytes)
+    }
+
     /// Whether the last attempt failed.
     pub fn has_failed(&self) -> bool {
         self.failure.is_some()
@@ -157,8 +163,7 @@ impl Spares {
     fn next_job(&mut self, sequence: u64, bytes: u64) -> Option<Job> {
         let wants_spare = self.ready(bytes).is_none();
         match self.released.front() {
-            // A much longer segment dates from a time when the disk had more space.
-            Some(oldest) if oldest.bytes > self.kept_bytes_max.max(2 * bytes) => {
+            Some(oldest) if self.is_oversized(oldest.bytes, bytes) => {
                 self.released.pop_front().map(Job::Remove)
             }
             Some(oldest) if wants_spare && oldest.bytes >= bytes => {

@@ -36,6 +36,7 @@ impl Writer {
         self.budgeted_bytes_max = budget.segment_bytes_max.min(self.configured_bytes_max);
         self.config.segment_bytes_max = self.config.segment_bytes_max.min(self.budgeted_bytes_max);
         self.drops_truncated = budget.drops_truncated;
+        self.seals_oversized = budget.seals_oversized;
         self.spares.use_reserve(budget.reserve);
         self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);
     }
@@ -94,6 +95,18 @@ impl Writer {
             true => self.wanted_bytes = bytes,
             false => self.denied_until = Some(now + DENIAL_RETRY),
         }
+    }
+
+    /// Whether the active segment should be sealed now, although it is not full. An oversized spare
+    /// must become active before it can be sealed in turn.
+    pub(super) fn needs_early_rollover(&self) -> bool {
+        let is_oversized = |bytes| {
+            self.spares.is_oversized(bytes, self.config.segment_bytes(self.active.sequence + 1))
+        };
+        (self.is_rolling || self.seals_oversized && self.open_bytes().into_iter().any(is_oversized))
+            && self.staged.is_empty()
+            && self.spare().is_some()
+            && !self.lacks_next_segment()
     }
 
     /// Drives the preparation of the next segment, and returns when to call again.

@@ -45,7 +45,7 @@ impl Writer {
     /// Call it after each iteration, and at the latest at the returned time.
     ///
     /// # Errors
-    /// A mark could not be written, or the directory is gone. Both are fatal.
+    /// A mark or a segment header could not be written, or the directory is gone. All are fatal.
     pub fn maintain(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
         let look = self.check_log_exists(now)?;
@@ -57,6 +57,13 @@ impl Writer {
             refused.is_due = retry_at <= now;
             (!refused.is_due).then_some(retry_at)
         });
+        if self.needs_early_rollover() {
+            // The next call continues with the new segment, or schedules a retry.
+            return match self.roll(0) {
+                Err(error) if error.is_fatal() => Err(error),
+                _ => Ok(Some(now)),
+            };
+        }
         let mark = if retry.is_some() { None } else { self.maintain_mark(now)? };
         Ok([look, spares, retry, mark].into_iter().flatten().min())
     }

@@ -54,6 +54,10 @@ pub struct Writer {
     truncation: Lsn,
     /// See [`LogBudget::drops_truncated`](super::LogBudget::drops_truncated).
     drops_truncated: bool,
+    /// See [`LogBudget::seals_oversized`](super::LogBudget::seals_oversized).
+    seals_oversized: bool,
+    /// Whether the active segment takes no more records, because the next one may have a header.
+    is_rolling: bool,
     /// `Some` if the writes go to the page cache.
     buffered: Option<Buffered>,
     /// Staged records, each with space for its header. Starts at a block boundary.
@@ -137,6 +141,8 @@ impl Writer {
             released: LogIndex(0),
             truncation: Lsn(0),
             drops_truncated: false,
+            seals_oversized: false,
+            is_rolling: false,
             buffered: None,
             buffer: AlignedBuffer::new(),
             staged: Vec::new(),
@@ -268,7 +274,7 @@ impl Writer {
     fn write_staged(&mut self, is_for_sync: bool) -> Result<Lsn, WalError> {
         self.check_running()?;
         while let Some(first) = self.staged.first() {
-            let space = self.active.bytes - self.active.offset;
+            let space = if self.is_rolling { 0 } else { self.active.bytes - self.active.offset };
             let count = self.staged.partition_point(|record| record.end as u64 <= space);
             if count == 0 {
                 let needed = (first.end as u64).next_multiple_of(BLOCK_BYTES as u64);
@@ -518,7 +524,8 @@ impl Writer {
             if !is_out_of_space(&source) {
                 return Err(self.stop_at(sequence, "write", source));
             }
-            // The header may be on disk anyway, so the old segment must receive no more records.
+            // The header may be on disk anyway.
+            self.is_rolling = true;
             self.spares.give_back(spare);
             return Err(self.refuse(sequence, source));
         }
@@ -528,6 +535,7 @@ impl Writer {
             None => spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?,
         }
         self.refused = None;
+        self.is_rolling = false;
         self.sealed.push(self.active.sequence, self.active.bytes, self.written.state.end.index);
         self.filled = spare.filled;
         self.config.segment_bytes_max = self.budgeted_bytes_max;
