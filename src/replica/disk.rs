@@ -76,7 +76,7 @@ impl DiskBudget {
             let quota = budget.values.saturating_sub(snapshots.retired_bytes(node));
             tier.files().set_quota(quota.try_into().unwrap_or(usize::MAX));
         }
-        let log = snapshots.set_budget(now, node, budget, usage.open_segments / 2);
+        let log = snapshots.set_budget(now, node, budget, self.open_segment_bytes);
         snapshots.scrub(now, node);
         // A snapshot that does not fit beside a reader's says nothing about the data.
         let fitting = if volumes.data.held > 0 { u64::MAX } else { snapshots.data_bytes_max(node) };

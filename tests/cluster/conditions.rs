@@ -288,7 +288,7 @@ mod slow {
     fn a_member_resumes_by_replacing_a_segment_that_a_large_write_has_enlarged() {
         let Some((ward, disk)) = with_log_disk() else { return };
         let (mut client, value) = (ward.resp(2), "v".repeat(500_000));
-        for key in 0..12 {
+        for key in 0..20 {
             assert_eq!(ask(&mut client, &format!("SET large{key} {value}")), "+OK");
         }
         // The log holds this value, but the data does not.
@@ -302,7 +302,11 @@ mod slow {
         assert_eq!(ask(&mut ward.resp(1), "SAVE"), "+OK");
         assert_eq!(ask(&mut client, "SET after snapshot"), "+OK");
         assert!(has_long_segment());
+        // Leave the space for a snapshot.
+        let placeholder = disk.path().join("placeholder");
+        fs::write(&placeholder, vec![0; 11 << 20]).unwrap();
         let _ballast = disk.fill();
+        fs::remove_file(placeholder).unwrap();
         until("the segment is dropped", || (!has_long_segment()).then_some(()));
         ward.check_end(Condition::DiskTooSmall);
     }

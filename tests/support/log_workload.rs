@@ -457,11 +457,11 @@ pub fn run_deposed_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
 
 /// Returns the budget of a member that has stopped for lack of space.
 pub fn stopped_budget() -> LogBudget {
-    LogBudget { segment_bytes_max: 0, recycle_bytes_max: 0, seals_oversized: true, ..budget(true) }
+    LogBudget { segment_bytes_max: 0, replaces_oversized: true, ..budget(true) }
 }
 
-/// Runs the workload of a member that stops twice for lack of space, and seals its oversized
-/// segments: an active one with an unsynced record, and then the spare.
+/// Runs the workload of a member that stops twice for lack of space, and replaces its
+/// oversized segments.
 pub fn run_stopped_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
     let config = WalConfig { segment_bytes_min: 48 << 10, ..config() };
     let mut log = Running::open_with(disk, journal, config)?;
@@ -479,12 +479,14 @@ pub fn run_stopped_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
         log.batch(journal, 100);
         log.writer.write()?;
         log.writer.set_budget(stopped_budget());
-        for _ in 0..6 {
+        log.maintain()?;
+        log.sync(journal)?;
+        log.release(journal);
+        for _ in 0..3 {
             log.maintain()?;
         }
         log.vote(journal);
         log.sync(journal)?;
-        log.release(journal);
         log.maintain()?;
     }
     log.writer.close().map(drop)

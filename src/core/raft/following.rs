@@ -266,7 +266,7 @@ impl Local {
     /// count: if its creation failed, vote records would be stuck after the batch.
     fn has_capacity_for(&mut self, batch_bytes: usize) -> bool {
         inject_bug!(self, TakesBeyondRoom && !self.log.capacity.is_last(), return true);
-        // A stopped member requests no longer segment, which would lower its limit further.
+        // A stopped member does not request a larger segment, which would lower its limit.
         !self.health.conditions().has(Condition::DiskTooSmall)
             && self.log.request_capacity(batch_bytes)
             && !self.log.awaits_apply_or_snapshot()

@@ -88,13 +88,13 @@ impl Snapshots {
         framed(node.store().databases.data_bytes().min(resident) + session_bytes(node))
     }
 
-    /// Takes the budget of the disk, and the present length of a `segment`. Returns the log's part.
+    /// Takes the budget of the disk, and the lengths of the open segments. Returns the log's part.
     pub fn set_budget(
         &mut self,
         now: Instant,
         node: &mut Node,
         budget: &Budget,
-        segment: u64,
+        [active, next]: [u64; 2],
     ) -> LogBudget {
         self.incremental.is_budgeted = budget.is_incremental;
         let (share, store) = (budget.history, node.store());
@@ -114,11 +114,16 @@ impl Snapshots {
         self.borrows = self.catch_up.claimed().is_some() || self.borrows && files > share;
         // The budget has space for a full snapshot from a leader, which a leader does not need.
         let spare = snapshot.saturating_sub(self.next_file_bytes(node) + self.retired_bytes(node));
+        // Oversized segments lower the limit, and a member that has stopped at it would never fill
+        // them. Only a leader still accepts writes then.
+        let replaces_oversized = node.raft().health().conditions().has(Condition::DiskTooSmall)
+            && !node.leads()
+            && node.raft().log().staged_bytes() == 0;
         let figures = Figures {
             share: share + if self.borrows { spare / 2 } else { 0 },
             full_files: files.max(self.log_bytes + newest_full),
             is_incremental: self.incremental.tier(node).is_some(),
-            segment,
+            segment: (active + next) / 2,
             snapshot,
             deletions,
             files,
@@ -127,6 +132,9 @@ impl Snapshots {
             value_files,
             is_log_full,
             has_archive,
+            can_free_segment: replaces_oversized
+                && active > next
+                && node.applied() == node.raft().log().end().index,
         };
         self.space.update(now, figures);
         self.update_claims(now, node, newest_full);
@@ -153,9 +161,7 @@ impl Snapshots {
             // therefore dropped only if space is short, because the member could otherwise stop.
             drops_truncated: node.state().metadata.rules().drops_truncated_segments
                 || self.space.is_exceeded_by(files),
-            // They lower the limit, and a member that has stopped at it would never fill them.
-            seals_oversized: node.raft().health().conditions().has(Condition::DiskTooSmall)
-                && node.raft().log().staged_bytes() == 0,
+            replaces_oversized,
         }
     }
 

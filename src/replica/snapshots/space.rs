@@ -2,7 +2,8 @@
 //!
 //! The log's *allowance* is what the newest snapshot leaves of their share. The next snapshot
 //! begins at half of it, and the log gets the other half as that snapshot advances. A snapshot is
-//! also taken only to free the disk: when the log cannot grow, and after the data has shrunk.
+//! also taken only to free the disk: when the log cannot grow or must replace an oversized segment,
+//! and after the data has shrunk.
 
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub(super) struct Figures {
     pub is_log_full: bool,
     pub has_archive: bool,
     pub is_incremental: bool,
+    /// Whether a snapshot would now let the log replace an oversized segment.
+    pub can_free_segment: bool,
 }
 
 impl Figures {
@@ -129,7 +132,9 @@ impl Space {
         let can_undo = figures.full_files > self.peak_bytes / 2;
         let delay =
             if figures.may_keep_deleted_data() && can_undo { UNDO_DELAY } else { TRIM_DELAY };
+        let could_free_segment = before.is_some_and(|it| it.can_free_segment);
         self.is_wanted |= is_log_full && !was_full
+            || figures.can_free_segment && !could_free_segment
             || self.shrunk_since.is_some_and(|since| now.since(since) >= delay);
         self.check_invariants(figures);
     }

@@ -47,6 +47,8 @@ pub use guard::guard;
 pub(crate) use identity::with_checksum;
 pub use identity::{IDENTITY_NAME, Identity};
 pub use layout::footprint;
+#[doc(hidden)]
+pub use layout::segment_name;
 pub use reader::read_identity;
 pub use record::RecordView;
 pub use recovery::{Cut, Recovered, RecoverySink, open};
@@ -80,9 +82,10 @@ pub struct LogBudget {
     /// Whether truncated entries are dropped before a snapshot has passed their indexes. The log
     /// then starts beyond the snapshot, which releases up to 0.1.4 reject.
     pub drops_truncated: bool,
-    /// Whether oversized segments are sealed before they are full, so that they can be dropped.
-    /// That withdraws their capacity, so the member must not accept batches meanwhile.
-    pub seals_oversized: bool,
+    /// Whether segments that are longer than new ones are replaced: the spare at once, and the
+    /// active one when a snapshot covers it. That withdraws capacity, so the core must not accept
+    /// batches when this is set.
+    pub replaces_oversized: bool,
 }
 
 /// The rules by which new segments get space on a full disk.

@@ -9,7 +9,9 @@ use kvorum_protocol::{LogIndex, Lsn};
 
 use super::error::{Fault, RecordDefect, WalError};
 use super::identity::{self, IDENTITY_NAME, IDENTITY_TMP_NAME, Identity};
-use super::layout::{FileName, HeaderBlock, RecordHeader, SegmentHeader, segment_name};
+use super::layout::{
+    FileName, HeaderBlock, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name,
+};
 use super::record::RecordView;
 use super::repair::REPAIR_TMP_NAME;
 use super::scan::{FoundRecord, InvalidRecord, Next, Position, SegmentScan, Stop};
@@ -398,7 +400,10 @@ impl<'a> Reader<'a> {
             return Err(self.corrupt(sequence, stop.offset, fault));
         }
         let (position, end, synced) = (*scan.position(), scan.offset(), scan.synced());
-        let (torn_blocks, ends_with_mark) = (scan.torn_blocks().collect(), scan.ends_with_mark());
+        let torn_blocks = scan.torn_blocks().collect();
+        // The header of an early segment does not prove that the earlier records were durable.
+        let ends_with_mark =
+            scan.ends_with_mark() && !(header.is_early && end == SEGMENT_HEADER_BYTES);
         Ok(LastSegment {
             sequence,
             bytes: header.segment_bytes,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kvorum::core::NextSegment;
-use kvorum::wal::{LogBudget, WalConfig, WalError, footprint};
+use kvorum::wal::{self, LogBudget, WalConfig, WalError, footprint};
 
 use crate::support::log_workload::{Journal, Running, config, stopped_budget};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
@@ -330,13 +330,14 @@ fn only_a_stopped_member_replaces_its_oversized_segments() {
     let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
     let mut log = oversized(&disk, &mut journal);
     disk.set_space(Some(2 * (96 << 10) + 8192));
-    log.writer.set_budget(LogBudget { seals_oversized: false, ..stopped_budget() });
+    log.writer.set_budget(LogBudget { replaces_oversized: false, ..stopped_budget() });
     maintain_at(&mut log, now);
     assert_eq!(log.writer.open_bytes(), [96 << 10; 2]);
-    // The third segment needs the space of the first, and so a snapshot.
     log.writer.set_budget(stopped_budget());
+    assert!(log.writer.room() < 32 << 10, "it promises only what it keeps");
     maintain_at(&mut log, now);
-    assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
+    let [active, next] = log.writer.open_bytes();
+    assert!(active == 96 << 10 && next <= 32 << 10, "the active one waits for a snapshot");
     log.release(&mut journal);
     maintain_at(&mut log, now);
     assert_eq!(log.writer.next_segment(), NextSegment::Ready);
@@ -346,22 +347,46 @@ fn only_a_stopped_member_replaces_its_oversized_segments() {
 }
 
 #[test]
-fn an_early_rollover_whose_header_lacks_space_is_completed_before_any_record() {
+fn a_forced_rollover_whose_header_lacks_space_is_completed_before_any_record() {
     for has_record in [false, true] {
         let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
         let mut log = oversized(&disk, &mut journal);
         log.writer.set_budget(stopped_budget());
+        maintain_at(&mut log, now);
+        log.release(&mut journal);
         disk.fail_next(Operation::Write, 0, Failure::Full);
         maintain_at(&mut log, now);
         assert_eq!((log.writer.room(), log.writer.next_segment()), (0, NextSegment::Lacking));
-        log.writer.set_budget(LogBudget { seals_oversized: false, ..stopped_budget() });
+        log.writer.set_budget(LogBudget { replaces_oversized: false, ..stopped_budget() });
         if has_record {
             log.vote(&mut journal);
             log.sync(&mut journal).unwrap();
         } else {
             maintain_at(&mut log, now + Duration::from_secs(1));
         }
-        assert!(log.writer.room() > 0 && log.writer.log_bytes() > 96 << 10);
+        assert!(log.writer.room() > 0 && log.writer.open_bytes()[0] < 96 << 10);
         Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
+    }
+}
+
+#[test]
+fn damage_before_an_empty_early_segment_is_not_mistaken_for_a_torn_write() {
+    for is_killed in [false, true] {
+        let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+        let mut log = oversized(&disk, &mut journal);
+        log.writer.use_page_cache(false);
+        log.writer.set_budget(stopped_budget());
+        log.release(&mut journal);
+        log.maintain().unwrap();
+        assert!(log.writer.log_bytes() > 96 << 10);
+        if is_killed {
+            drop(log);
+            Running::open(&disk, &mut journal).unwrap();
+        } else {
+            log.writer.close().unwrap();
+        }
+        disk.corrupt_sector(&wal::segment_name(1), 4096, 1);
+        let error = wal::open(disk.handle(), config(), &mut ()).err();
+        assert!(matches!(error, Some(WalError::Corrupt { .. })), "{error:?}");
     }
 }

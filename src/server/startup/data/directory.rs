@@ -135,7 +135,7 @@ fn read(
         Err(error @ (WalError::Missing { .. } | WalError::InvalidRecord { .. }))
             if error.is_damage() =>
         {
-            let identity_path = disk.path(wal::IDENTITY_NAME);
+            let exists = |name: &str| disk.path(name).exists();
             if damaged.is_none() && snapshot::has_unlisted_links(&**disk) {
                 log::error!(
                     "{} has snapshot-*.cold files without their snapshot-*.keys file; put it back",
@@ -143,7 +143,8 @@ fn read(
                 );
             } else if damaged.is_none()
                 && snapshot_index == LogIndex(0)
-                && matches!(&error, WalError::Missing { path } if *path != identity_path)
+                && exists(wal::IDENTITY_NAME)
+                && !exists(&wal::segment_name(1))
             {
                 log::error!(
                     "{} has no snapshot; if a snapshot-* file was removed, put it back",

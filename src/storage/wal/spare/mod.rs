@@ -48,6 +48,8 @@ pub(super) struct Spares {
     released: VecDeque<Released>,
     /// The most bytes of released segments to keep for recycling.
     pub kept_bytes_max: u64,
+    /// See [`LogBudget::replaces_oversized`](super::LogBudget::replaces_oversized).
+    pub replaces_oversized: bool,
     reserve: ReserveUse,
     failure: Option<Failure>,
     /// The time of the last [`maintain`](Spares::maintain), also used to date failures until the
@@ -73,6 +75,7 @@ impl Spares {
             ready,
             released,
             kept_bytes_max,
+            replaces_oversized: false,
             reserve: ReserveUse::default(),
             failure: None,
             maintained_at: None,
@@ -89,12 +92,6 @@ impl Spares {
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let own_bytes = self.released_bytes() + self.ready.as_ref().map_or(0, |spare| spare.bytes);
         check_space(&*self.disk, bytes, own_bytes, self.reserve.kept_bytes).is_ok()
-    }
-
-    /// Whether a segment of `bytes` is too long to keep, now that new ones have `usual_bytes`. It
-    /// was made for a large batch, or when the disk had more space.
-    pub fn is_oversized(&self, bytes: u64, usual_bytes: u64) -> bool {
-        bytes > self.kept_bytes_max.max(2 * usual_bytes)
     }
 
     /// Whether the last attempt failed.
@@ -134,6 +131,14 @@ impl Spares {
     ) -> Option<Instant> {
         self.maintained_at = Some(now);
         self.collect();
+        // Terms and votes may need the spare, so it stays unless a shorter one has space.
+        if self.replaces_oversized
+            && self.ready(bytes + 1).is_some()
+            && self.has_space_for(bytes)
+            && let Some(spare) = self.ready.take()
+        {
+            self.report_replacement(spare.sequence, spare.bytes);
+        }
         self.set_urgent(is_urgent && self.ready(bytes).is_none() || self.has_failed());
         loop {
             if self.job_in_flight {
@@ -149,6 +154,12 @@ impl Spares {
         }
     }
 
+    /// Logs that an oversized segment is given up.
+    pub fn report_replacement(&self, sequence: u64, bytes: u64) {
+        let path = self.disk.path(&segment_name(sequence));
+        log::info!("replacing the log segment {} ({bytes} bytes) to free space", path.display());
+    }
+
     /// Sets whether a new file is only allocated, because zero-filling is not worthwhile.
     pub fn skip_zeros(&mut self, skips: bool) {
         self.demand.skips_zeros.store(skips, Relaxed);
@@ -162,10 +173,12 @@ impl Spares {
 
     fn next_job(&mut self, sequence: u64, bytes: u64) -> Option<Job> {
         let wants_spare = self.ready(bytes).is_none();
+        // A much longer segment dates from a large batch, or from a time with more free space.
+        // While every longer one is replaced, recycling it would be in vain.
+        let bytes_max =
+            if self.replaces_oversized { bytes } else { self.kept_bytes_max.max(2 * bytes) };
         match self.released.front() {
-            Some(oldest) if self.is_oversized(oldest.bytes, bytes) => {
-                self.released.pop_front().map(Job::Remove)
-            }
+            Some(oldest) if oldest.bytes > bytes_max => self.released.pop_front().map(Job::Remove),
             Some(oldest) if wants_spare && oldest.bytes >= bytes => {
                 Some(self.preparation(sequence, bytes))
             }

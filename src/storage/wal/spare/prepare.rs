@@ -66,7 +66,7 @@ fn make(
     let (file, filled) = match recycled {
         Some(file) => (file, bytes),
         None => {
-            // Remove a spare that was too short, to free space for its replacement.
+            // Remove a spare of another size, to free space for its replacement.
             ignore_missing(disk.remove(&segment_name(sequence)))?;
             check_space(disk, bytes, 0, kept_bytes)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;

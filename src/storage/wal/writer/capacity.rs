@@ -27,7 +27,12 @@ impl Writer {
         let spare = self.spare().map_or(0, |spare| spare.bytes - SEGMENT_HEADER_BYTES as u64);
         // A record that does not fit in the active segment leaves the rest of it unused.
         let capacity = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
-        capacity.saturating_sub(self.config.reserve_bytes)
+        // Only the usual size remains after the segments are replaced.
+        let kept = match self.spares.replaces_oversized {
+            true => (self.usual_bytes() - SEGMENT_HEADER_BYTES as u64).saturating_sub(staged),
+            false => u64::MAX,
+        };
+        capacity.min(kept).saturating_sub(self.config.reserve_bytes)
     }
 
     /// Limits the space that the log takes beyond its records. Segments grow only after the next
@@ -36,7 +41,7 @@ impl Writer {
         self.budgeted_bytes_max = budget.segment_bytes_max.min(self.configured_bytes_max);
         self.config.segment_bytes_max = self.config.segment_bytes_max.min(self.budgeted_bytes_max);
         self.drops_truncated = budget.drops_truncated;
-        self.seals_oversized = budget.seals_oversized;
+        self.spares.replaces_oversized = budget.replaces_oversized;
         self.spares.use_reserve(budget.reserve);
         self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);
     }
@@ -44,13 +49,17 @@ impl Writer {
     /// Returns the lengths of the active segment and of the next one.
     #[must_use]
     pub fn open_bytes(&self) -> [u64; 2] {
-        let planned = || self.config.segment_bytes(self.active.sequence + 1);
-        [self.active.bytes, self.spares.ready(0).map_or_else(planned, |spare| spare.bytes)]
+        [self.active.bytes, self.spares.ready(0).map_or_else(|| self.usual_bytes(), |it| it.bytes)]
+    }
+
+    /// Returns the length of the next segment, unless a large batch needs more.
+    fn usual_bytes(&self) -> u64 {
+        self.config.segment_bytes(self.active.sequence + 1)
     }
 
     /// Returns the next segment, if it is ready.
     fn spare(&self) -> Option<&Spare> {
-        self.spares.ready(self.config.segment_bytes(self.active.sequence + 1))
+        self.spares.ready(self.usual_bytes())
     }
 
     /// Returns whether the next segment could not be created, or the active one could not be
@@ -97,13 +106,13 @@ impl Writer {
         }
     }
 
-    /// Whether the active segment should be sealed now, although it is not full. An oversized spare
-    /// must become active before it can be sealed in turn.
-    pub(super) fn needs_early_rollover(&self) -> bool {
-        let is_oversized = |bytes| {
-            self.spares.is_oversized(bytes, self.config.segment_bytes(self.active.sequence + 1))
-        };
-        (self.is_rolling || self.seals_oversized && self.open_bytes().into_iter().any(is_oversized))
+    /// Whether the active segment should be sealed now, although it is not full. Before a snapshot
+    /// covers it, that would free nothing, and the next spare would take that snapshot's space.
+    pub(super) fn needs_forced_rollover(&self) -> bool {
+        let is_replaced = self.spares.replaces_oversized
+            && self.active.bytes > self.usual_bytes()
+            && self.staged_state.end.index <= self.released;
+        (self.is_rolling || is_replaced)
             && self.staged.is_empty()
             && self.spare().is_some()
             && !self.lacks_next_segment()
@@ -112,7 +121,7 @@ impl Writer {
     /// Drives the preparation of the next segment, and returns when to call again.
     pub(super) fn maintain_spares(&mut self, now: Instant) -> Option<Instant> {
         let next = self.active.sequence + 1;
-        let bytes = self.config.segment_bytes(next).max(self.wanted_bytes);
+        let bytes = self.usual_bytes().max(self.wanted_bytes);
         let is_urgent =
             self.wanted_bytes > 0 || self.config.needs_next(self.active.bytes, self.active.offset);
         let at = self.spares.maintain(now, next, bytes, is_urgent);

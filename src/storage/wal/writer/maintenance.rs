@@ -57,12 +57,15 @@ impl Writer {
             refused.is_due = retry_at <= now;
             (!refused.is_due).then_some(retry_at)
         });
-        if self.needs_early_rollover() {
+        if self.needs_forced_rollover() {
+            let (sequence, bytes) = (self.active.sequence, self.active.bytes);
+            match self.roll(0) {
+                Ok(()) => self.spares.report_replacement(sequence, bytes),
+                Err(error) if error.is_fatal() => return Err(error),
+                Err(_) => {}
+            }
             // The next call continues with the new segment, or schedules a retry.
-            return match self.roll(0) {
-                Err(error) if error.is_fatal() => Err(error),
-                _ => Ok(Some(now)),
-            };
+            return Ok(Some(now));
         }
         let mark = if retry.is_some() { None } else { self.maintain_mark(now)? };
         Ok([look, spares, retry, mark].into_iter().flatten().min())

@@ -54,8 +54,6 @@ pub struct Writer {
     truncation: Lsn,
     /// See [`LogBudget::drops_truncated`](super::LogBudget::drops_truncated).
     drops_truncated: bool,
-    /// See [`LogBudget::seals_oversized`](super::LogBudget::seals_oversized).
-    seals_oversized: bool,
     /// Whether the active segment takes no more records, because the next one may have a header.
     is_rolling: bool,
     /// `Some` if the writes go to the page cache.
@@ -141,7 +139,6 @@ impl Writer {
             released: LogIndex(0),
             truncation: Lsn(0),
             drops_truncated: false,
-            seals_oversized: false,
             is_rolling: false,
             buffered: None,
             buffer: AlignedBuffer::new(),
@@ -546,7 +543,8 @@ impl Writer {
             offset: SEGMENT_HEADER_BYTES as u64,
             synced: if is_early { 0 } else { SEGMENT_HEADER_BYTES as u64 },
         };
-        self.marked = true;
+        // The header serves as a mark only if the old segment was synced first.
+        self.marked = !is_early;
         Ok(())
     }
 
