@@ -81,12 +81,17 @@ pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Re
 
 /// Returns the free space minus the amount by which the reserve is smaller than `kept_bytes`. That
 /// amount is free for a moment whenever it passes to a snapshot or back, and the log must not take
-/// it then. During that snapshot it counts twice, which can only delay a segment.
-pub(crate) fn unreserved_bytes(disk: &dyn Disk, kept_bytes: u64) -> io::Result<u64> {
+/// it then. During that snapshot it counts twice, which can only delay a segment. Files of
+/// `removed_bytes` count as free.
+pub(crate) fn unreserved_bytes(
+    disk: &dyn Disk,
+    kept_bytes: u64,
+    removed_bytes: u64,
+) -> io::Result<u64> {
     // In the opposite order, a claim between the two calls would make the space count twice.
     let free = disk.free_bytes()?;
     let lacking = if kept_bytes > 0 { kept_bytes.saturating_sub(size(disk)) } else { 0 };
-    Ok(free.saturating_sub(lacking))
+    Ok(free.saturating_add(removed_bytes).saturating_sub(lacking))
 }
 
 /// Frees space for a snapshot of `bytes`, and returns whether it is so scarce that the snapshot

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum_core::{LogEnd, Record, ReplayError};
+use kvorum_core::{LogEnd, NextSegment, Record, ReplayError};
 use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
 };
@@ -485,6 +485,8 @@ pub fn run_stopped_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
         for _ in 0..3 {
             log.maintain()?;
         }
+        let is_replaced = log.writer.open_bytes().iter().all(|bytes| *bytes < 48 << 10);
+        assert!(is_replaced || log.writer.next_segment() != NextSegment::Ready);
         log.vote(journal);
         log.sync(journal)?;
         log.maintain()?;

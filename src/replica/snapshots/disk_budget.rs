@@ -115,7 +115,8 @@ impl Snapshots {
         // The budget has space for a full snapshot from a leader, which a leader does not need.
         let spare = snapshot.saturating_sub(self.next_file_bytes(node) + self.retired_bytes(node));
         // Oversized segments lower the limit, and a member that has stopped at it would never fill
-        // them. Only a leader still accepts writes then.
+        // them. Replacing them withdraws capacity, which a leader or a staged record may still
+        // need. If the member resumes before it learns of that, the freed space serves instead.
         let replaces_oversized = node.raft().health().conditions().has(Condition::DiskTooSmall)
             && !node.leads()
             && node.raft().log().staged_bytes() == 0;
@@ -134,7 +135,8 @@ impl Snapshots {
             has_archive,
             can_free_segment: replaces_oversized
                 && active > next
-                && node.applied() == node.raft().log().end().index,
+                && node.applied() == node.raft().log().end().index
+                && (node.applied() > self.newest() || self.kept.len() > 1),
         };
         self.space.update(now, figures);
         self.update_claims(now, node, newest_full);

@@ -132,9 +132,8 @@ impl Space {
         let can_undo = figures.full_files > self.peak_bytes / 2;
         let delay =
             if figures.may_keep_deleted_data() && can_undo { UNDO_DELAY } else { TRIM_DELAY };
-        let could_free_segment = before.is_some_and(|it| it.can_free_segment);
         self.is_wanted |= is_log_full && !was_full
-            || figures.can_free_segment && !could_free_segment
+            || figures.can_free_segment
             || self.shrunk_since.is_some_and(|since| now.since(since) >= delay);
         self.check_invariants(figures);
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kvorum::core::NextSegment;
-use kvorum::wal::{self, LogBudget, WalConfig, WalError, footprint};
+use kvorum::wal::{self, LogBudget, ReserveUse, WalConfig, WalError, footprint};
 
 use crate::support::log_workload::{Journal, Running, config, stopped_budget};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
@@ -389,4 +389,33 @@ fn damage_before_an_empty_early_segment_is_not_mistaken_for_a_torn_write() {
         let error = wal::open(disk.handle(), config(), &mut ()).err();
         assert!(matches!(error, Some(WalError::Corrupt { .. })), "{error:?}");
     }
+}
+
+#[test]
+fn an_oversized_spare_stays_if_the_reserve_would_take_the_space_of_its_replacement() {
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+    let mut log = oversized(&disk, &mut journal);
+    disk.set_space(Some(2 * (96 << 10) + 8192));
+    let reserve = ReserveUse { kept_bytes: 96 << 10, may_shrink: false };
+    log.writer.set_budget(LogBudget { reserve, ..stopped_budget() });
+    maintain_at(&mut log, Instant::now());
+    assert_eq!(log.writer.open_bytes(), [96 << 10; 2]);
+}
+
+#[test]
+fn a_refused_write_waits_again_if_its_retry_finds_no_next_segment() {
+    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    let mut log = oversized(&disk, &mut journal);
+    // This batch needs the spare, whose header is refused.
+    log.batch(&mut journal, 90_000);
+    disk.fail_next(Operation::Write, 0, Failure::Full);
+    log.writer.write().unwrap_err();
+    // The spare is then replaced by one that is too short, and a longer one has no space.
+    log.writer.set_budget(stopped_budget());
+    maintain_at(&mut log, now);
+    disk.set_space(Some(0));
+    maintain_at(&mut log, now + Duration::from_secs(1));
+    assert!(!log.writer.lacks_next_segment());
+    log.writer.write().unwrap_err();
+    assert!(log.writer.lacks_next_segment());
 }

@@ -154,7 +154,7 @@ impl Spares {
         }
     }
 
-    /// Logs that an oversized segment is given up.
+    /// Logs that an oversized segment is replaced.
     pub fn report_replacement(&self, sequence: u64, bytes: u64) {
         let path = self.disk.path(&segment_name(sequence));
         log::info!("replacing the log segment {} ({bytes} bytes) to free space", path.display());
@@ -174,7 +174,7 @@ impl Spares {
     fn next_job(&mut self, sequence: u64, bytes: u64) -> Option<Job> {
         let wants_spare = self.ready(bytes).is_none();
         // A much longer segment dates from a large batch, or from a time with more free space.
-        // While every longer one is replaced, recycling it would be in vain.
+        // A stopped member would replace a longer spare again, so it recycles none.
         let bytes_max =
             if self.replaces_oversized { bytes } else { self.kept_bytes_max.max(2 * bytes) };
         match self.released.front() {
@@ -206,7 +206,7 @@ impl Spares {
     fn start(&mut self, job: Job) {
         self.job_in_flight = true;
         if let Job::Prepare { .. } = job {
-            // Any current spare is too short. Another file takes its name, so it must not be used.
+            // Another file takes the name of any current spare, so that one must not be used.
             self.ready = None;
         }
         if let Some(worker) = &self.worker {

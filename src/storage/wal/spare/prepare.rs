@@ -89,8 +89,8 @@ pub fn check_space(
     kept_bytes: u64,
 ) -> io::Result<()> {
     // Leave a margin for metadata and other processes.
-    let needed_bytes = (bytes + bytes / 16).saturating_sub(removed_bytes);
-    match crate::reserve::unreserved_bytes(disk, kept_bytes) {
+    let needed_bytes = bytes + bytes / 16;
+    match crate::reserve::unreserved_bytes(disk, kept_bytes, removed_bytes) {
         Ok(free_bytes) if free_bytes < needed_bytes => {
             let error = TooLittleSpace { free_bytes, needed_bytes };
             Err(io::Error::new(io::ErrorKind::StorageFull, error))

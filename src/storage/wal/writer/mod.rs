@@ -360,7 +360,7 @@ impl Writer {
         self.sync()?;
         // For a full segment, the next segment's header serves as the mark.
         let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
-        if self.marked || is_full {
+        if self.marked || is_full || self.is_rolling {
             return Ok(());
         }
         let was_refused = self.refused.is_some();
@@ -504,10 +504,15 @@ impl Writer {
         let sequence = self.active.sequence + 1;
         let bytes = needed + SEGMENT_HEADER_BYTES as u64;
         let bytes = bytes.max(self.config.segment_bytes(sequence));
-        let spare = self.spares.take(sequence, bytes).map_err(|source| WalError::NoSpace {
-            path: self.disk.path(&segment_name(sequence)),
-            source,
-        })?;
+        let spare = match self.spares.take(sequence, bytes) {
+            Ok(spare) => spare,
+            // The retry of a refused write has failed, so the next one must wait again.
+            Err(source) if self.refused.is_some() => return Err(self.refuse(sequence, source)),
+            Err(source) => {
+                let path = self.disk.path(&segment_name(sequence));
+                return Err(WalError::NoSpace { path, source });
+            }
+        };
         let is_early = self.buffered.is_some();
         if !is_early || self.active.synced == 0 {
             self.sync()?;
