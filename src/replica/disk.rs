@@ -24,7 +24,8 @@ pub struct DiskBudget {
     /// From the log's last status.
     pub(crate) open_segment_bytes: [u64; 2],
     budget: Option<Budget>,
-    log: Option<LogBudget>,
+    /// The last one that the log has received.
+    pub(crate) log: Option<LogBudget>,
     evicts_readers: bool,
     due_at: Instant,
     deadline: Option<Instant>,
@@ -66,7 +67,11 @@ impl DiskBudget {
         let interval = if snapshots.pauses_log(now) { INTERVAL_MIN } else { INTERVAL_MAX };
         self.deadline = volumes.map(|_| now.after(interval));
         // The state is empty while a snapshot is loaded.
-        let volumes = volumes.filter(|_| !node.replicated().is_loading())?;
+        let Some(volumes) = volumes.filter(|_| !node.replicated().is_loading()) else {
+            // A stopped member may resume before the next budget, and then needs long segments.
+            let log = self.log.as_mut()?;
+            return std::mem::take(&mut log.replaces_oversized).then_some(*log);
+        };
         let usage = snapshots.usage(node, self.open_segment_bytes);
         let budget = self.budget.insert(Budget::of(volumes, usage));
         self.evicts_readers =

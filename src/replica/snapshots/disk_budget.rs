@@ -116,7 +116,8 @@ impl Snapshots {
         let spare = snapshot.saturating_sub(self.next_file_bytes(node) + self.retired_bytes(node));
         // Oversized segments lower the limit, and a member that has stopped at it would never fill
         // them. Replacing them withdraws capacity, which a leader or a staged record may still
-        // need. If the member resumes before it learns of that, the freed space serves instead.
+        // need. If the member resumes before the core receives the lower capacity, the writer
+        // creates a segment in the freed space.
         let replaces_oversized = node.raft().health().conditions().has(Condition::DiskTooSmall)
             && !node.leads()
             && node.raft().log().staged_bytes() == 0;

@@ -37,7 +37,7 @@ const SHORTAGE_DELAY: Duration = Duration::from_secs(2);
 const RESERVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The figures of one update, in bytes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Figures {
     /// [`Budget::history`](crate::budget::Budget::history).
     pub share: u64,

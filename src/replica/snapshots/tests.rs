@@ -5,8 +5,12 @@ use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::{LogEnd, NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, MemberList, Op, Term};
 use kvorum_storage::snapshot::SnapshotError;
+use kvorum_storage::wal::LogBudget;
 
+use super::space::Figures;
 use super::*;
+use crate::budget::{Volume, Volumes};
+use crate::disk::DiskBudget;
 
 const FIRST: ReplyTo = ReplyTo::new(1, 0);
 const SECOND: ReplyTo = ReplyTo::new(2, 0);
@@ -151,6 +155,34 @@ fn a_small_disk_compacts_its_log_sooner() {
         [0, gib(1), gib(4), gib(100)].map(log_bytes_min),
         [128, 128, 256, 512].map(|m| m << 20)
     );
+}
+
+#[test]
+fn a_snapshot_that_frees_a_segment_follows_one_that_began_too_early() {
+    let (mut space, now) = (Space::default(), Instant::default());
+    let figures = Figures { can_free_segment: true, ..Figures::default() };
+    space.update(now, Figures { is_log_full: true, ..Figures::default() });
+    space.on_begin();
+    space.update(now, figures);
+    space.on_success(0);
+    space.update(now, figures);
+    assert!(space.wants_snapshot());
+}
+
+#[test]
+fn the_log_keeps_its_long_segments_while_the_leaders_snapshot_loads() {
+    let (mut stage, mut disk) = (Stage::new(), DiskBudget::default());
+    let resumed = LogBudget { segment_bytes_max: 1 << 20, ..LogBudget::default() };
+    disk.log = Some(LogBudget { replaces_oversized: true, ..resumed });
+    let end = LogEnd { index: LogIndex(5), ..LogEnd::default() };
+    let head = SnapshotHead { end, terms: vec![(LogIndex(1), Term(0))], ..head(5) };
+    stage.send(SnapshotDone::Arrived(info(5), Box::new(head)));
+    assert!(stage.node.replicated().is_loading());
+    let (capacity, lacks_inodes) = (1 << 30, false);
+    let data = Volume { capacity, unfreed: 0, held: 0, lacks_inodes, members: 1, others_need: 0 };
+    let (now, volumes) = (Instant::default(), Some(Volumes { data, values: None }));
+    let mut update = || disk.update(now, volumes, &mut stage.node, &mut stage.snapshots);
+    assert_eq!([update(), update()], [Some(resumed), None]);
 }
 
 #[test]
