@@ -385,9 +385,7 @@ fn damage_before_an_empty_early_segment_is_not_mistaken_for_a_torn_write() {
         } else {
             log.writer.close().unwrap();
         }
-        disk.corrupt_sector(&wal::segment_name(1), 4096, 1);
-        let error = wal::open(disk.handle(), config(), &mut ()).err();
-        assert!(matches!(error, Some(WalError::Corrupt { .. })), "{error:?}");
+        assert_is_marked(&disk, 4096);
     }
 }
 
@@ -418,4 +416,56 @@ fn a_refused_write_waits_again_if_its_retry_finds_no_next_segment() {
     assert!(!log.writer.lacks_next_segment());
     log.writer.write().unwrap_err();
     assert!(log.writer.lacks_next_segment());
+}
+
+/// Asserts that recovery detects damage to the block at `offset` of the first segment.
+fn assert_is_marked(disk: &MemoryDisk, offset: usize) {
+    disk.corrupt_sector(&wal::segment_name(1), offset, 1);
+    let error = wal::open(disk.handle(), config(), &mut ()).err();
+    assert!(matches!(error, Some(WalError::Corrupt { .. })), "{error:?}");
+}
+
+#[test]
+fn a_shutdown_completes_a_refused_rollover_and_marks_the_end() {
+    for is_buffered in [false, true] {
+        let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+        let mut log = oversized(&disk, &mut journal);
+        if is_buffered {
+            log.writer.use_page_cache(false);
+        }
+        log.writer.set_budget(stopped_budget());
+        maintain_at(&mut log, now);
+        log.release(&mut journal);
+        disk.fail_next(Operation::Write, 0, Failure::Full);
+        maintain_at(&mut log, now);
+        assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
+        log.writer.close().unwrap();
+        assert_is_marked(&disk, 4096);
+    }
+}
+
+#[test]
+fn the_mark_of_a_full_segment_goes_to_the_next_one() {
+    for (is_buffered, is_closed) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+        let mut log = oversized(&disk, &mut journal);
+        if is_buffered {
+            log.writer.use_page_cache(false);
+        }
+        while log.writer.log_bytes() < 96 << 10 {
+            log.vote(&mut journal);
+            log.sync(&mut journal).unwrap();
+        }
+        assert_eq!(log.writer.log_bytes(), 96 << 10);
+        if is_closed {
+            log.writer.close().unwrap();
+        } else {
+            for seconds in 0..3 {
+                maintain_at(&mut log, now + Duration::from_secs(seconds));
+                log.writer.sync().unwrap();
+            }
+            drop(log);
+        }
+        assert_is_marked(&disk, (96 << 10) - 4096);
+    }
 }

@@ -58,7 +58,7 @@ impl Writer {
     }
 
     /// Returns the next segment, if it is ready.
-    fn spare(&self) -> Option<&Spare> {
+    pub(super) fn spare(&self) -> Option<&Spare> {
         self.spares.ready(self.usual_bytes())
     }
 

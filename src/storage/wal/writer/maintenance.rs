@@ -111,9 +111,14 @@ impl Writer {
         if now < due {
             return Ok(Some(due));
         }
+        let sequence = self.active.sequence;
         match self.buffered {
             Some(_) => self.write_mark()?,
             None => self.mark()?,
+        }
+        // The next call prepares a successor for the new segment.
+        if self.active.sequence != sequence {
+            return Ok(Some(now));
         }
         // If the disk was full, retry the mark later.
         Ok(self.refused.is_some().then_some(now + RETRY_PAUSE))

@@ -351,21 +351,32 @@ impl Writer {
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
         self.write_mark()?;
+        if self.active.synced == 0 {
+            self.write_mark()?;
+        }
         self.sync().map(drop)
     }
 
-    /// Like `mark`, without the sync of the mark itself.
+    /// Like `mark`, without the sync of the mark itself. If the active segment takes no further
+    /// record, this starts the next one, whose header serves as the mark. An early segment needs a
+    /// second call.
     fn write_mark(&mut self) -> Result<(), WalError> {
         assert!(self.staged.is_empty(), "a mark requires that all records are written");
         self.sync()?;
-        // For a full segment, the next segment's header serves as the mark.
         let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
-        if self.marked || is_full || self.is_rolling {
+        let needs_next = is_full || self.is_rolling;
+        // A mark is not worth waiting for the creation of a segment.
+        if self.marked || needs_next && self.spare().is_none() {
             return Ok(());
         }
         let was_refused = self.refused.is_some();
-        self.stage_state(KIND_STATE);
-        if let Err(error) = self.write() {
+        let result = if needs_next {
+            self.roll(0)
+        } else {
+            self.stage_state(KIND_STATE);
+            self.write().map(drop)
+        };
+        if let Err(error) = result {
             self.staged.clear();
             self.buffer.clear();
             if error.is_fatal() {
