@@ -24,7 +24,7 @@ pub struct DiskBudget {
     /// From the log's last status.
     pub(crate) open_segment_bytes: [u64; 2],
     budget: Option<Budget>,
-    /// The last one that the log has received.
+    /// The last budget sent to the log.
     pub(crate) log: Option<LogBudget>,
     evicts_readers: bool,
     due_at: Instant,

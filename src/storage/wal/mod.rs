@@ -83,8 +83,8 @@ pub struct LogBudget {
     /// then starts beyond the snapshot, which releases up to 0.1.4 reject.
     pub drops_truncated: bool,
     /// Whether segments that are longer than new ones are replaced: the spare at once, and the
-    /// active one when a snapshot covers it. That withdraws capacity, so the core must not accept
-    /// batches when this is set.
+    /// active one when a snapshot covers it. That withdraws capacity, so it is set only while the
+    /// core accepts no batches, and the first budget after that must clear it.
     pub replaces_oversized: bool,
 }
 

@@ -444,28 +444,47 @@ fn a_shutdown_completes_a_refused_rollover_and_marks_the_end() {
     }
 }
 
+/// Returns a log whose first segment has no space for a mark.
+fn with_full_segment(disk: &MemoryDisk, journal: &mut Journal, is_buffered: bool) -> Running {
+    let mut log = oversized(disk, journal);
+    if is_buffered {
+        log.writer.use_page_cache(false);
+    }
+    while log.writer.log_bytes() < 96 << 10 {
+        log.vote(journal);
+        log.sync(journal).unwrap();
+    }
+    assert_eq!(log.writer.log_bytes(), 96 << 10);
+    log
+}
+
 #[test]
 fn the_mark_of_a_full_segment_goes_to_the_next_one() {
     for (is_buffered, is_closed) in [(false, false), (false, true), (true, false), (true, true)] {
         let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
-        let mut log = oversized(&disk, &mut journal);
-        if is_buffered {
-            log.writer.use_page_cache(false);
-        }
-        while log.writer.log_bytes() < 96 << 10 {
-            log.vote(&mut journal);
-            log.sync(&mut journal).unwrap();
-        }
-        assert_eq!(log.writer.log_bytes(), 96 << 10);
+        let mut log = with_full_segment(&disk, &mut journal, is_buffered);
         if is_closed {
             log.writer.close().unwrap();
         } else {
-            for seconds in 0..3 {
-                maintain_at(&mut log, now + Duration::from_secs(seconds));
-                log.writer.sync().unwrap();
-            }
+            maintain_at(&mut log, now);
+            maintain_at(&mut log, now + Duration::from_secs(1));
+            assert_eq!(log.writer.next_segment(), NextSegment::Ready);
+            // An early segment gets its mark after a sync.
+            log.writer.sync().unwrap();
+            maintain_at(&mut log, now + Duration::from_secs(1));
             drop(log);
         }
         assert_is_marked(&disk, (96 << 10) - 4096);
     }
+}
+
+#[test]
+fn a_full_segment_is_marked_after_a_kill_and_a_restart() {
+    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    drop(with_full_segment(&disk, &mut journal, false));
+    let mut log = Running::open(&disk, &mut journal).unwrap();
+    maintain_at(&mut log, now);
+    maintain_at(&mut log, now + Duration::from_secs(1));
+    drop(log);
+    assert_is_marked(&disk, (96 << 10) - 4096);
 }

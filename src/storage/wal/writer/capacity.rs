@@ -106,13 +106,17 @@ impl Writer {
         }
     }
 
-    /// Whether the active segment should be sealed now, although it is not full. Before a snapshot
-    /// covers it, that would free nothing, and the next spare would take that snapshot's space.
-    pub(super) fn needs_forced_rollover(&self) -> bool {
-        let is_replaced = self.spares.replaces_oversized
+    /// Whether a shorter segment should replace the active one. Before a snapshot covers it, that
+    /// would free nothing, and the next spare would take that snapshot's space.
+    pub(super) fn replaces_active(&self) -> bool {
+        self.spares.replaces_oversized
             && self.active.bytes > self.usual_bytes()
-            && self.staged_state.end.index <= self.released;
-        (self.is_rolling || is_replaced)
+            && self.staged_state.end.index <= self.released
+    }
+
+    /// Whether the active segment should be sealed now, although no record waits for that.
+    pub(super) fn needs_forced_rollover(&self) -> bool {
+        (self.is_rolling || self.replaces_active())
             && self.staged.is_empty()
             && self.spare().is_some()
             && !self.lacks_next_segment()

@@ -59,10 +59,11 @@ impl Writer {
         });
         if self.needs_forced_rollover() {
             let (sequence, bytes) = (self.active.sequence, self.active.bytes);
+            let is_replaced = self.replaces_active();
             match self.roll(0) {
-                Ok(()) => self.spares.report_replacement(sequence, bytes),
+                Ok(()) if is_replaced => self.spares.report_replacement(sequence, bytes),
                 Err(error) if error.is_fatal() => return Err(error),
-                Err(_) => {}
+                _ => {}
             }
             // The next call continues with the new segment, or schedules a retry.
             return Ok(Some(now));

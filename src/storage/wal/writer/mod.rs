@@ -365,7 +365,7 @@ impl Writer {
         self.sync()?;
         let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
         let needs_next = is_full || self.is_rolling;
-        // A mark is not worth waiting for the creation of a segment.
+        // A mark does not wait for the creation of a segment.
         if self.marked || needs_next && self.spare().is_none() {
             return Ok(());
         }
