@@ -88,6 +88,12 @@ impl Snapshots {
         framed(node.store().databases.data_bytes().min(resident) + session_bytes(node))
     }
 
+    /// Whether a snapshot would now release the whole log, and the kept ones do not already.
+    pub(super) fn can_release_log(&self, node: &Node) -> bool {
+        node.applied() == node.raft().log().end().index
+            && (node.applied() > self.newest() || self.kept.len() > 1)
+    }
+
     /// Takes the budget of the disk, and the lengths of the open segments. Returns the log's part.
     pub fn set_budget(
         &mut self,
@@ -134,10 +140,7 @@ impl Snapshots {
             value_files,
             is_log_full,
             has_archive,
-            can_free_segment: replaces_oversized
-                && active > next
-                && node.applied() == node.raft().log().end().index
-                && (node.applied() > self.newest() || self.kept.len() > 1),
+            can_free_segment: replaces_oversized && active > next && self.can_release_log(node),
         };
         self.space.update(now, figures);
         self.update_claims(now, node, newest_full);

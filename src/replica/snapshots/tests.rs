@@ -170,6 +170,19 @@ fn a_snapshot_that_frees_a_segment_follows_one_that_began_too_early() {
 }
 
 #[test]
+fn a_snapshot_that_frees_a_segment_is_not_repeated() {
+    let (mut snapshots, head) = (Stage::new().snapshots, head(5));
+    let (end, config) = (head.end, NodeConfig::new(NodeId(1), head.members.clone()));
+    let mut recovery = Recovery::from_snapshot(head, State::new(1, SessionBounds::default()));
+    recovery.start(Lsn(1), end.term, None, end);
+    let node = Node::new(config, recovery, 1 << 30);
+    for (kept, expected) in [(&[3][..], true), (&[5, 3], true), (&[5], false)] {
+        snapshots.kept = kept.iter().copied().map(info).collect();
+        assert_eq!(snapshots.can_release_log(&node), expected, "{kept:?}");
+    }
+}
+
+#[test]
 fn the_log_keeps_its_long_segments_while_the_leaders_snapshot_loads() {
     let (mut stage, mut disk) = (Stage::new(), DiskBudget::default());
     let resumed = LogBudget { segment_bytes_max: 1 << 20, ..LogBudget::default() };

@@ -82,7 +82,7 @@ impl Writer {
     /// Whether the log needs a sync: for a new segment, to drop truncated ones, or for a mark.
     #[must_use]
     pub fn awaits_sync(&self) -> bool {
-        self.active.synced == 0
+        self.active.awaits_first_sync()
             || self.durable < self.truncation
             || self.durable == self.written.lsn
     }

@@ -96,6 +96,13 @@ pub(super) struct Active {
     pub synced: u64,
 }
 
+impl Active {
+    /// Whether this is an early segment whose header is not durable yet.
+    fn awaits_first_sync(&self) -> bool {
+        self.synced == 0
+    }
+}
+
 struct Staged {
     /// The buffer offset of the record's header.
     start: usize,
@@ -351,7 +358,7 @@ impl Writer {
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
         self.write_mark()?;
-        if self.active.synced == 0 {
+        if self.active.awaits_first_sync() {
             self.write_mark()?;
         }
         self.sync().map(drop)
@@ -410,7 +417,7 @@ impl Writer {
     pub fn release(&mut self, index: LogIndex) {
         self.released = index;
         // After a power failure, the log may end in the segment before an early one.
-        let kept = usize::from(self.active.synced == 0);
+        let kept = usize::from(self.active.awaits_first_sync());
         // Recovery can do without truncated entries only if it finds their truncation.
         let drops_truncated = self.drops_truncated && self.truncation <= self.durable;
         while self.sealed.len() > kept
@@ -525,7 +532,7 @@ impl Writer {
             }
         };
         let is_early = self.buffered.is_some();
-        if !is_early || self.active.synced == 0 {
+        if !is_early || self.active.awaits_first_sync() {
             self.sync()?;
         }
         if is_early {
