@@ -480,11 +480,57 @@ fn the_mark_of_a_full_segment_goes_to_the_next_one() {
 
 #[test]
 fn a_full_segment_is_marked_after_a_kill_and_a_restart() {
-    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
     drop(with_full_segment(&disk, &mut journal, false));
-    let mut log = Running::open(&disk, &mut journal).unwrap();
-    maintain_at(&mut log, now);
-    maintain_at(&mut log, now + Duration::from_secs(1));
-    drop(log);
+    Running::open(&disk, &mut journal).unwrap();
     assert_is_marked(&disk, (96 << 10) - 4096);
+}
+
+/// Returns a restarted log whose first segment is full, and whose spare is too short.
+fn with_postponed_mark(disk: &MemoryDisk, journal: &mut Journal) -> Running {
+    drop(with_full_segment(disk, journal, false));
+    let bytes = 192 << 10;
+    let config = WalConfig { segment_bytes_min: bytes, segment_bytes_max: bytes, ..config() };
+    let log = Running::open_with(disk, journal, config).unwrap();
+    assert_eq!(log.writer.log_bytes(), 96 << 10, "a start creates no segment for a mark");
+    log
+}
+
+#[test]
+fn a_postponed_mark_is_written_by_maintenance_or_a_shutdown() {
+    for is_closed in [false, true] {
+        let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+        let mut log = with_postponed_mark(&disk, &mut journal);
+        if is_closed {
+            log.writer.close().unwrap();
+        } else {
+            maintain_at(&mut log, now);
+            maintain_at(&mut log, now + Duration::from_secs(1));
+            drop(log);
+        }
+        assert_is_marked(&disk, (96 << 10) - 4096);
+    }
+}
+
+#[test]
+fn a_mark_does_not_seal_an_oversized_segment_before_its_snapshot() {
+    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    let mut log = with_full_segment(&disk, &mut journal, false);
+    let later = now + Duration::from_secs(1);
+    log.writer.set_budget(stopped_budget());
+    maintain_at(&mut log, now);
+    maintain_at(&mut log, later);
+    assert_eq!(log.writer.open_bytes()[0], 96 << 10);
+    log.release(&mut journal);
+    maintain_at(&mut log, later);
+    assert!(log.writer.open_bytes()[0] <= 32 << 10);
+}
+
+#[test]
+fn a_shutdown_succeeds_without_space_for_the_segment_of_its_mark() {
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+    let log = with_postponed_mark(&disk, &mut journal);
+    disk.set_space(Some(2 * (96 << 10) + 8192));
+    log.writer.close().unwrap();
+    Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
 }

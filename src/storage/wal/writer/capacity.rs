@@ -58,7 +58,7 @@ impl Writer {
     }
 
     /// Returns the next segment, if it is ready.
-    pub(super) fn spare(&self) -> Option<&Spare> {
+    fn spare(&self) -> Option<&Spare> {
         self.spares.ready(self.usual_bytes())
     }
 
@@ -106,15 +106,29 @@ impl Writer {
         }
     }
 
-    /// Whether a shorter segment should replace the active one. Before a snapshot covers it, that
-    /// would free nothing, and the next spare would take that snapshot's space.
-    pub(super) fn replaces_active(&self) -> bool {
-        self.spares.replaces_oversized
-            && self.active.bytes > self.usual_bytes()
-            && self.staged_state.end.index <= self.released
+    /// Whether a stopped member will replace the active segment with a shorter one.
+    fn is_active_oversized(&self) -> bool {
+        self.spares.replaces_oversized && self.active.bytes > self.usual_bytes()
     }
 
-    /// Whether the active segment should be sealed now, although no record waits for that.
+    /// Whether a shorter segment should replace the active one now. Before a snapshot covers it,
+    /// that would free nothing, and the next spare would take that snapshot's space.
+    pub(super) fn replaces_active(&self) -> bool {
+        self.is_active_oversized() && self.staged_state.end.index <= self.released
+    }
+
+    /// Whether the active segment takes no further record, not even a mark.
+    pub(super) fn mark_needs_rollover(&self) -> bool {
+        self.is_rolling || self.active.offset + BLOCK_BYTES as u64 > self.active.bytes
+    }
+
+    /// Whether a mark would block until the next segment exists, or would seal an oversized one
+    /// before [`replaces_active`](Writer::replaces_active) allows it. A shutdown accepts both.
+    pub(super) fn postpones_mark(&self) -> bool {
+        self.mark_needs_rollover() && (self.spare().is_none() || self.is_active_oversized())
+    }
+
+    /// Whether the active segment should be sealed now, although no staged record needs the next.
     pub(super) fn needs_forced_rollover(&self) -> bool {
         (self.is_rolling || self.replaces_active())
             && self.staged.is_empty()

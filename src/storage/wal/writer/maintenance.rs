@@ -114,6 +114,7 @@ impl Writer {
         }
         let sequence = self.active.sequence;
         match self.buffered {
+            _ if self.postpones_mark() => {}
             Some(_) => self.write_mark()?,
             None => self.mark()?,
         }

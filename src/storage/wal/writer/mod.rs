@@ -358,6 +358,7 @@ impl Writer {
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
         self.write_mark()?;
+        // The header of an early segment is not a mark.
         if self.active.awaits_first_sync() {
             self.write_mark()?;
         }
@@ -365,19 +366,15 @@ impl Writer {
     }
 
     /// Like `mark`, without the sync of the mark itself. If the active segment takes no further
-    /// record, this starts the next one, whose header serves as the mark. An early segment needs a
-    /// second call.
+    /// record, this waits for the next one and starts it, so that its header serves as the mark.
     fn write_mark(&mut self) -> Result<(), WalError> {
         assert!(self.staged.is_empty(), "a mark requires that all records are written");
         self.sync()?;
-        let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
-        let needs_next = is_full || self.is_rolling;
-        // A mark does not wait for the creation of a segment.
-        if self.marked || needs_next && self.spare().is_none() {
+        if self.marked {
             return Ok(());
         }
         let was_refused = self.refused.is_some();
-        let result = if needs_next {
+        let result = if self.mark_needs_rollover() {
             self.roll(0)
         } else {
             self.stage_state(KIND_STATE);
@@ -399,7 +396,7 @@ impl Writer {
     /// Marks the end that recovery has found.
     pub(super) fn mark_end(&mut self) -> Result<(), WalError> {
         self.marked = false;
-        self.mark()
+        if self.postpones_mark() { self.sync().map(drop) } else { self.mark() }
     }
 
     /// Ends the log: writes and syncs what is staged, and marks the end.
