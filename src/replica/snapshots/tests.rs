@@ -70,6 +70,15 @@ fn head(index: u64) -> SnapshotHead {
     }
 }
 
+/// Returns what a node needs to start from the snapshot `head`. Without its owner's id, this
+/// recovery commits nothing by itself.
+fn start_from(head: SnapshotHead) -> (NodeConfig, Recovery) {
+    let (end, config) = (head.end, NodeConfig::new(NodeId(1), head.members.clone()));
+    let mut recovery = Recovery::from_snapshot(head, State::new(1, SessionBounds::default()));
+    recovery.start(Lsn(1), end.term, None, end);
+    (config, recovery)
+}
+
 fn installed(index: u64) -> SnapshotDone {
     SnapshotDone::Arrived(info(index), Box::new(head(index)))
 }
@@ -101,11 +110,8 @@ fn the_snapshot_in_progress_answers_waiting_clients() {
 
 #[test]
 fn a_snapshot_stays_due_while_the_log_is_long_with_uncommitted_entries() {
-    let (mut stage, now, head) = (Stage::new(), Now::default(), head(1));
-    let (end, config) = (head.end, NodeConfig::new(NodeId(1), head.members.clone()));
-    // Without its owner's id, recovery commits nothing by itself.
-    let mut recovery = Recovery::from_snapshot(head, State::new(1, SessionBounds::default()));
-    recovery.start(Lsn(1), end.term, None, end);
+    let (mut stage, now, end) = (Stage::new(), Now::default(), head(1).end);
+    let (config, mut recovery) = start_from(head(1));
     let mut builder = BatchBuilder::new(end.index.next());
     builder.push(&Command::new(Op::Set { key: b"k", value: &[0; 5000] }));
     let batch = builder.seal(end.term, end.time, end.crc).unwrap();
@@ -171,10 +177,8 @@ fn a_snapshot_that_frees_a_segment_follows_one_that_began_too_early() {
 
 #[test]
 fn a_snapshot_that_frees_a_segment_is_not_repeated() {
-    let (mut snapshots, head) = (Stage::new().snapshots, head(5));
-    let (end, config) = (head.end, NodeConfig::new(NodeId(1), head.members.clone()));
-    let mut recovery = Recovery::from_snapshot(head, State::new(1, SessionBounds::default()));
-    recovery.start(Lsn(1), end.term, None, end);
+    let mut snapshots = Stage::new().snapshots;
+    let (config, recovery) = start_from(head(5));
     let node = Node::new(config, recovery, 1 << 30);
     for (kept, expected) in [(&[3][..], true), (&[5, 3], true), (&[5], false)] {
         snapshots.kept = kept.iter().copied().map(info).collect();
