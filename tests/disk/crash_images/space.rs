@@ -418,8 +418,10 @@ fn a_refused_write_waits_again_if_its_retry_finds_no_next_segment() {
     assert!(log.writer.lacks_next_segment());
 }
 
-/// Asserts that recovery detects damage to the block at `offset` of the first segment.
+/// Asserts that the log opens, and that recovery detects damage to the block at `offset` of the
+/// first segment.
 fn assert_is_marked(disk: &MemoryDisk, offset: usize) {
+    wal::open(disk.after_power_cut(Loss::All, 0).handle(), config(), &mut ()).unwrap();
     disk.corrupt_sector(&wal::segment_name(1), offset, 1);
     let error = wal::open(disk.handle(), config(), &mut ()).err();
     assert!(matches!(error, Some(WalError::Corrupt { .. })), "{error:?}");
@@ -486,11 +488,14 @@ fn a_full_segment_is_marked_after_a_kill_and_a_restart() {
     assert_is_marked(&disk, (96 << 10) - 4096);
 }
 
-/// Returns a restarted log whose first segment is full, and whose spare is too short.
-fn with_postponed_mark(disk: &MemoryDisk, journal: &mut Journal) -> Running {
+/// Returns a configuration whose segments are longer than those of [`oversized`].
+fn longer_segments() -> WalConfig {
+    WalConfig { segment_bytes_min: 192 << 10, segment_bytes_max: 192 << 10, ..config() }
+}
+
+/// Returns a restarted log whose first segment is full, and whose spare is too short for `config`.
+fn with_postponed_mark(disk: &MemoryDisk, journal: &mut Journal, config: WalConfig) -> Running {
     drop(with_full_segment(disk, journal, false));
-    let bytes = 192 << 10;
-    let config = WalConfig { segment_bytes_min: bytes, segment_bytes_max: bytes, ..config() };
     let log = Running::open_with(disk, journal, config).unwrap();
     assert_eq!(log.writer.log_bytes(), 96 << 10, "a start creates no segment for a mark");
     log
@@ -500,7 +505,7 @@ fn with_postponed_mark(disk: &MemoryDisk, journal: &mut Journal) -> Running {
 fn a_postponed_mark_is_written_by_maintenance_or_a_shutdown() {
     for is_closed in [false, true] {
         let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
-        let mut log = with_postponed_mark(&disk, &mut journal);
+        let mut log = with_postponed_mark(&disk, &mut journal, longer_segments());
         if is_closed {
             log.writer.close().unwrap();
         } else {
@@ -510,6 +515,69 @@ fn a_postponed_mark_is_written_by_maintenance_or_a_shutdown() {
         }
         assert_is_marked(&disk, (96 << 10) - 4096);
     }
+}
+
+#[test]
+fn a_shutdown_creates_no_long_segment_for_its_mark() {
+    for has_spare in [false, true] {
+        for is_buffered in [false, true] {
+            let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+            let config = WalConfig { segment_bytes_min: 96 << 10, ..longer_segments() };
+            let mut log = with_postponed_mark(&disk, &mut journal, config);
+            if !has_spare {
+                // The failed attempt to create a longer spare deletes the short one.
+                disk.set_space(Some(0));
+                maintain_at(&mut log, Instant::now());
+                disk.set_space(None);
+            }
+            if is_buffered {
+                log.writer.use_page_cache(false);
+            }
+            log.writer.close().unwrap();
+            assert_eq!(disk.contents(&wal::segment_name(2)).len(), 96 << 10);
+            assert_is_marked(&disk, (96 << 10) - 4096);
+        }
+    }
+}
+
+#[test]
+fn a_shutdown_waits_for_the_segment_that_is_being_prepared() {
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+    let config = WalConfig { prepare_in_background: true, ..longer_segments() };
+    let mut log = with_postponed_mark(&disk, &mut journal, config);
+    log.writer.maintain(Instant::now()).unwrap();
+    log.writer.close().unwrap();
+    assert_is_marked(&disk, (96 << 10) - 4096);
+}
+
+#[test]
+fn a_shutdown_seals_an_oversized_segment_only_after_its_snapshot() {
+    for is_covered in [false, true] {
+        let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+        let mut log = with_full_segment(&disk, &mut journal, false);
+        log.writer.set_budget(stopped_budget());
+        maintain_at(&mut log, Instant::now());
+        if is_covered {
+            log.release(&mut journal);
+        }
+        log.writer.close().unwrap();
+        let is_started = disk.contents(&wal::segment_name(2))[..4096] != [0; 4096];
+        assert_eq!(is_started, is_covered);
+        Running::open(&disk, &mut journal).unwrap();
+    }
+}
+
+#[test]
+fn a_shutdown_completes_a_refused_rollover_before_the_snapshot_of_an_oversized_segment() {
+    let (disk, mut journal, now) = (MemoryDisk::new(), Journal::default(), Instant::now());
+    let mut log = with_full_segment(&disk, &mut journal, false);
+    maintain_at(&mut log, now);
+    disk.fail_next(Operation::Write, 0, Failure::Full);
+    maintain_at(&mut log, now + Duration::from_secs(1));
+    assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
+    log.writer.set_budget(stopped_budget());
+    log.writer.close().unwrap();
+    assert_is_marked(&disk, (96 << 10) - 4096);
 }
 
 #[test]
@@ -529,8 +597,10 @@ fn a_mark_does_not_seal_an_oversized_segment_before_its_snapshot() {
 #[test]
 fn a_shutdown_succeeds_without_space_for_the_segment_of_its_mark() {
     let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
-    let log = with_postponed_mark(&disk, &mut journal);
+    let log = with_postponed_mark(&disk, &mut journal, longer_segments());
     disk.set_space(Some(2 * (96 << 10) + 8192));
     log.writer.close().unwrap();
     Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
+    let log = Running::open(&disk, &mut journal).unwrap();
+    assert_eq!(log.writer.log_bytes(), 96 << 10, "no segment was started");
 }

@@ -53,7 +53,7 @@ impl Writer {
     }
 
     /// Returns the length of the next segment, unless a large batch needs more.
-    fn usual_bytes(&self) -> u64 {
+    pub(super) fn usual_bytes(&self) -> u64 {
         self.config.segment_bytes(self.active.sequence + 1)
     }
 
@@ -122,10 +122,20 @@ impl Writer {
         self.is_rolling || self.active.offset + BLOCK_BYTES as u64 > self.active.bytes
     }
 
-    /// Whether a mark would block until the next segment exists, or would seal an oversized one
-    /// before [`replaces_active`](Writer::replaces_active) allows it. A shutdown accepts both.
+    /// Whether a mark would block until the next segment exists, which only a shutdown and a
+    /// repair accept.
     pub(super) fn postpones_mark(&self) -> bool {
-        self.mark_needs_rollover() && (self.spare().is_none() || self.is_active_oversized())
+        self.mark_needs_rollover() && self.spare().is_none()
+    }
+
+    /// Whether a mark would seal an oversized segment before
+    /// [`replaces_active`](Writer::replaces_active) allows it. A refused rollover is always
+    /// completed.
+    pub(super) fn mark_awaits_snapshot(&self) -> bool {
+        self.mark_needs_rollover()
+            && !self.is_rolling
+            && self.is_active_oversized()
+            && !self.replaces_active()
     }
 
     /// Whether the active segment should be sealed now, although no staged record needs the next.

@@ -60,7 +60,7 @@ impl Writer {
         if self.needs_forced_rollover() {
             let (sequence, bytes) = (self.active.sequence, self.active.bytes);
             let is_replaced = self.replaces_active();
-            match self.roll(0) {
+            match self.roll(self.usual_bytes()) {
                 Ok(()) if is_replaced => self.spares.report_replacement(sequence, bytes),
                 Err(error) if error.is_fatal() => return Err(error),
                 _ => {}

@@ -282,7 +282,7 @@ impl Writer {
             let count = self.staged.partition_point(|record| record.end as u64 <= space);
             if count == 0 {
                 let needed = (first.end as u64).next_multiple_of(BLOCK_BYTES as u64);
-                self.roll(needed)?;
+                self.roll(self.usual_bytes().max(needed + SEGMENT_HEADER_BYTES as u64))?;
             } else {
                 self.write_group(count, is_for_sync)?;
             }
@@ -337,6 +337,12 @@ impl Writer {
         self.sealed.bytes() + self.active.offset
     }
 
+    /// Returns the index of the last [`release`](Writer::release).
+    #[must_use]
+    pub fn released(&self) -> LogIndex {
+        self.released
+    }
+
     /// Returns the directory.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
@@ -351,8 +357,9 @@ impl Writer {
 
     /// Appends a mark, which proves that all earlier records were durable, so that their corruption
     /// is not mistaken for a torn write. The mark is synced immediately, because losing it would
-    /// break the chain for later records. If the disk is full, [`maintain`](Writer::maintain)
-    /// retries later.
+    /// break the chain for later records. After a full segment, this blocks until the next one
+    /// exists. If the disk is full, or an oversized segment awaits its snapshot,
+    /// [`maintain`](Writer::maintain) retries later.
     ///
     /// # Errors
     /// Every error is fatal.
@@ -370,12 +377,13 @@ impl Writer {
     fn write_mark(&mut self) -> Result<(), WalError> {
         assert!(self.staged.is_empty(), "a mark requires that all records are written");
         self.sync()?;
-        if self.marked {
+        if self.marked || self.mark_awaits_snapshot() {
             return Ok(());
         }
         let was_refused = self.refused.is_some();
         let result = if self.mark_needs_rollover() {
-            self.roll(0)
+            // A mark needs no capacity, and a shutdown has little time to create a long segment.
+            self.roll(self.config.segment_bytes(1))
         } else {
             self.stage_state(KIND_STATE);
             self.write().map(drop)
@@ -396,7 +404,7 @@ impl Writer {
     /// Marks the end that recovery has found.
     pub(super) fn mark_end(&mut self) -> Result<(), WalError> {
         self.marked = false;
-        if self.postpones_mark() { self.sync().map(drop) } else { self.mark() }
+        if self.postpones_mark() { Ok(()) } else { self.mark() }
     }
 
     /// Ends the log: writes and syncs what is staged, and marks the end.
@@ -512,13 +520,11 @@ impl Writer {
         count + 1
     }
 
-    /// Rolls over to a next segment with space for `needed` bytes. Syncs the old segment and then
-    /// the new header, so the new segment proves that all earlier records are durable. A buffered
-    /// writer starts it [early](background), and waits only if the old one is still early.
-    fn roll(&mut self, needed: u64) -> Result<(), WalError> {
+    /// Rolls over to a next segment of at least `bytes`. Syncs the old segment and then the new
+    /// header, so the new segment proves that all earlier records are durable. A buffered writer
+    /// starts it [early](background), and waits only if the old one is still early.
+    fn roll(&mut self, bytes: u64) -> Result<(), WalError> {
         let sequence = self.active.sequence + 1;
-        let bytes = needed + SEGMENT_HEADER_BYTES as u64;
-        let bytes = bytes.max(self.config.segment_bytes(sequence));
         let spare = match self.spares.take(sequence, bytes) {
             Ok(spare) => spare,
             // The retry of a refused write has failed, so the next one must wait again.
