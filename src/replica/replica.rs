@@ -101,6 +101,7 @@ impl<C: Credentials> Replica<C> {
         sync_time: impl FnOnce() -> Duration,
     ) -> Option<LogTail> {
         self.snapshots.note_log(status.appended_bytes, status.log_bytes);
+        self.snapshots.note_released(status.released);
         self.disk.open_segment_bytes = status.open_bytes;
         if status.durable > self.node.raft().log().durable_lsn() {
             self.group_commit.note_sync(sync_time());

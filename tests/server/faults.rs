@@ -3,6 +3,7 @@
 //! without them.
 
 use std::collections::HashMap;
+use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use kvorum::client::{Connection, ConnectionError, Reason, Reply};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, Op, Read, Request};
+use rustix::fs::FallocateFlags;
 
 use crate::support::client::Text;
 use crate::support::disk::{self, SmallDisk};
@@ -401,6 +403,46 @@ mod slow {
     #[test]
     fn a_write_error_stops_the_node() {
         fail_disk_under_load(DISK_WRITES, "EIO");
+    }
+
+    #[test]
+    fn a_long_segment_is_freed_before_the_log_takes_the_space_of_its_snapshot() {
+        if !disk::is_allowed() {
+            return;
+        }
+        let disk = SmallDisk::new(760);
+        let volume = rustix::fs::statvfs(disk.path()).unwrap();
+        let data = disk.path().join("data");
+        let server = Server::start_in(&data, &[]);
+        let (mut client, value) = (Resp::connect(server.address()), "v".repeat(1 << 19));
+        let write = |client: &mut Resp, keys: u32| {
+            for key in 0..keys {
+                assert_eq!(client.ask(&["SET", &key.to_string(), &value]), ["+OK "]);
+            }
+        };
+        let has_long_segment = || {
+            let files = fs::read_dir(&data).unwrap().filter_map(Result::ok);
+            let mut segments = files.filter(|it| it.path().extension() == Some("log".as_ref()));
+            segments.any(|it| it.metadata().is_ok_and(|it| it.len() > 62 << 20))
+        };
+        write(&mut client, 200);
+        assert_eq!(client.ask(&["SAVE"]), ["+OK "]);
+        // The log holds this value, but the data does not.
+        assert_eq!(client.ask(&["SETNX", "0", &"v".repeat(62 << 20)]), [":0 "]);
+        assert_eq!(client.ask(&["SAVE"]), ["+OK "]);
+        // These writes seal its segment, whose end no snapshot covers.
+        write(&mut client, 46);
+        assert!(has_long_segment());
+        until("the older snapshot is deleted", || {
+            let used = volume.f_bavail - rustix::fs::statvfs(disk.path()).unwrap().f_bavail;
+            (used * volume.f_frsize < 260 << 20).then_some(())
+        });
+        // Leave the space for a snapshot, but not for the log's usual growth before it.
+        let ballast = fs::File::create(disk.path().join("ballast")).unwrap();
+        let bytes = volume.f_bavail * volume.f_frsize - (320 << 20);
+        rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, bytes).unwrap();
+        until("the long segment is dropped", || (!has_long_segment()).then_some(()));
+        write(&mut client, 200);
     }
 
     /// The command exceeds the segments of a new log. If it were admitted, it would wait for space

@@ -27,6 +27,8 @@ pub(super) struct Compaction {
     pub at: Instant,
     /// The log is released up to this index.
     released: LogIndex,
+    /// The last release that the writer has reported, together with the length of the log.
+    pub confirmed: LogIndex,
     /// The archive still needs the entries after this index.
     pub archived: Option<LogIndex>,
 }
@@ -42,6 +44,11 @@ impl Snapshots {
     /// Keeps the entries after `archived` for the archive, while the log is within its limit.
     pub fn note_archived(&mut self, archived: Option<LogIndex>) {
         self.compaction.archived = archived;
+    }
+
+    /// Takes the last release that the writer has applied.
+    pub fn note_released(&mut self, index: LogIndex) {
+        self.compaction.confirmed = index;
     }
 
     /// Registers a durable snapshot. Keeps one older snapshot if it is small, as a fallback in case

@@ -34,6 +34,19 @@ impl Snapshots {
         self.space.allowance(self.newest_bytes())
     }
 
+    /// Whether the log exceeds its allowance although it is released up to the newest snapshot,
+    /// because a segment is dropped only as a whole. It could then take the next snapshot's space
+    /// before half of the allowance is uncovered.
+    pub(super) fn is_log_overgrown(&self) -> bool {
+        // The allowance plus a segment is at least the length of both open segments, which no
+        // snapshot frees. The minimum of uncovered bytes bounds the frequency of these snapshots.
+        self.space.segment_bytes().is_some_and(|segment| {
+            self.log_bytes > self.log_allowance().saturating_add(segment)
+                && self.uncovered_bytes() > segment / 2
+                && self.compaction.confirmed >= self.newest()
+        })
+    }
+
     #[cfg(feature = "seeded-bugs")]
     pub(crate) fn seed_bug(&mut self, bug: kvorum_crash::injected_bugs::Bug) {
         self.space.bug = Some(bug);
@@ -202,7 +215,7 @@ impl Snapshots {
         }
         if !self.is_taking() {
             return (self.is_delayed || self.space.awaits_space(now))
-                && self.uncovered_bytes() > self.log_allowance() / 2;
+                && (self.uncovered_bytes() > self.log_allowance() / 2 || self.is_log_overgrown());
         }
         let growth = self.appended_bytes - self.begun_at_bytes;
         let left = self.log_allowance().saturating_sub(self.uncovered_bytes() - growth);

@@ -408,7 +408,7 @@ impl Snapshots {
         }
         let has_grown = || {
             let uncovered = self.uncovered_bytes();
-            uncovered > self.log_bytes_max(node)
+            (uncovered > self.log_bytes_max(node) || self.is_log_overgrown())
                 && !(self.keeps_deleted_data(node) && uncovered <= self.undo_log_bytes_max(node))
         };
         self.is_asked_for()

@@ -1,9 +1,10 @@
 //! Keeps the snapshots and the log within their [budget](crate::budget).
 //!
 //! The log's *allowance* is what the newest snapshot leaves of their share. The next snapshot
-//! begins at half of it, and the log gets the other half as that snapshot advances. A snapshot is
-//! also taken only to free the disk: when the log cannot grow or must replace an oversized segment,
-//! and after the data has shrunk.
+//! begins at half of it, and the log gets the other half as that snapshot advances. It begins
+//! earlier if partly covered segments exceed the allowance. A snapshot is also taken only to free
+//! the disk: when the log cannot grow or must replace an oversized segment, and after the data has
+//! shrunk.
 
 use std::time::Duration;
 
@@ -168,6 +169,11 @@ impl Space {
         self.figures.map_or(u64::MAX, |it| {
             it.share.saturating_sub(snapshot_bytes).max(it.segment.max(snapshot_bytes / 16))
         })
+    }
+
+    /// Returns the mean length of the open segments, once there is a budget.
+    pub fn segment_bytes(&self) -> Option<u64> {
+        self.figures.map(|it| it.segment)
     }
 
     /// Returns by how much the log may have grown during a snapshot that has written `done` of

@@ -155,6 +155,36 @@ fn a_failed_snapshot_is_retried_even_if_the_log_does_not_grow() {
 }
 
 #[test]
+fn sealed_segments_beyond_the_allowance_make_a_snapshot_due_although_most_is_covered() {
+    let figures = Figures { share: 60 << 20, segment: 8 << 20, ..Figures::default() };
+    for (uncovered, log, is_due) in [(5, 70, true), (5, 66, false), (3, 70, false)] {
+        let (mut stage, now) = (Stage::new(), Now::default());
+        stage.snapshots.space.update(now.monotonic, figures);
+        stage.snapshots.note_log(uncovered << 20, log << 20);
+        assert_eq!(stage.snapshots.is_due(&now, &stage.node), is_due, "{uncovered} of {log} MiB");
+    }
+}
+
+#[test]
+fn a_long_log_makes_no_snapshot_due_until_the_newest_one_has_released_it() {
+    let (mut stage, now) = (Stage::new(), Now::default());
+    let figures = Figures { share: 60 << 20, segment: 8 << 20, ..Figures::default() };
+    stage.snapshots.space.update(now.monotonic, figures);
+    stage.snapshots.note_log(30 << 20, 65 << 20);
+    stage.finishing(5);
+    stage.snapshots.note_log(35 << 20, 70 << 20);
+    stage.send(SnapshotDone::Written(info(5)));
+    assert!(!stage.snapshots.is_due(&now, &stage.node), "the length is outdated");
+    stage.snapshots.note_released(LogIndex(4));
+    assert!(!stage.snapshots.is_due(&now, &stage.node), "a member still needs the log");
+    stage.snapshots.note_released(LogIndex(5));
+    assert!(stage.snapshots.is_due(&now, &stage.node));
+    assert!(!stage.snapshots.pauses_log(now.monotonic));
+    stage.snapshots.is_delayed = true;
+    assert!(stage.snapshots.pauses_log(now.monotonic), "the log must leave that snapshot's space");
+}
+
+#[test]
 fn a_small_disk_compacts_its_log_sooner() {
     let gib = |count: u64| count << 30;
     assert_eq!(

@@ -66,6 +66,8 @@ pub struct LogStatus {
     pub appended_bytes: u64,
     /// Bytes of all segments that hold records.
     pub log_bytes: u64,
+    /// The last [release](GroupWriter::release) that `log_bytes` reflects.
+    pub released: LogIndex,
     /// The length of the active segment and of the next one.
     pub open_bytes: [u64; 2],
 }
@@ -252,6 +254,7 @@ impl GroupWriter {
             next_segment: self.writer.next_segment(),
             appended_bytes: self.writer.appended_bytes(),
             log_bytes: self.writer.log_bytes(),
+            released: self.writer.released(),
             open_bytes: self.writer.open_bytes(),
         }
     }
