@@ -171,9 +171,7 @@ fn finish_repair(
     if recovered.state.repair(&state).is_err() {
         return Err(WalError::PlanDamaged { path: disk.path(REPAIR_NAME) });
     }
-    let lsn = writer.stage_repair(&state);
-    writer.write()?;
-    writer.mark()?;
+    let lsn = writer.append_repair(&state)?;
     recovered.last_lsn = lsn;
     let replayed = sink.record(lsn, recovered.commit, &RecordView::Repair { state });
     replayed.map_err(|error| plan.refused(disk, lsn, error))?;

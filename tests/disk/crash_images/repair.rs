@@ -123,6 +123,24 @@ fn a_log_can_be_repaired_again_before_it_catches_up() {
     check_repaired(&journal, repair(&again).unwrap().unwrap());
 }
 
+/// No budget limits the segments during a repair, and the disk may have no space for a long one.
+#[test]
+fn a_repair_creates_no_long_segment() {
+    let (disk, journal) = log();
+    let (short, none) = (20 << 10, LogIndex(0));
+    for block in (BLOCK_BYTES..short).step_by(BLOCK_BYTES) {
+        let damaged = flipped(&disk, &segment(2), block + 30);
+        let handle = damaged.handle();
+        diagnose(&*handle, none, none).unwrap().unwrap().order(&*handle).unwrap();
+        let config = WalConfig { segment_bytes_max: 1 << 20, ..small() };
+        wal::open(damaged.handle(), config, &mut ()).unwrap().0.close().unwrap();
+        for name in handle.list().unwrap() {
+            assert!(damaged.contents(&name).len() <= short, "{name} after damage at {block}");
+        }
+        check_repaired(&journal, read(&damaged).unwrap());
+    }
+}
+
 /// The entries after an unusable snapshot are useless.
 #[test]
 fn a_log_that_depends_on_a_lost_snapshot_is_truncated() {

@@ -207,17 +207,23 @@ impl Writer {
         self.end_record(start, kind, body_crc);
     }
 
-    /// Stages a repair record, after which the log state is `repaired`.
+    /// Writes and marks a repair record, after which the log state is `repaired`.
     ///
     /// # Panics
     /// If `repaired` would roll back the state.
-    pub(super) fn stage_repair(&mut self, repaired: &LogState) -> Lsn {
+    pub(super) fn append_repair(&mut self, repaired: &LogState) -> Result<Lsn, WalError> {
+        if self.mark_needs_rollover() {
+            // No budget applies yet, and the disk may have no space for a long segment.
+            self.roll(self.config.segment_bytes(1))?;
+        }
         if let Err(error) = self.staged_state.repair(repaired) {
             panic!("the repair does not follow lsn {}: {error}", self.staged_lsn);
         }
         self.staged_lsn = self.staged_lsn.next();
         self.stage_state(KIND_REPAIR);
-        self.staged_lsn
+        let lsn = self.write()?;
+        self.mark()?;
+        Ok(lsn)
     }
 
     fn stage_state(&mut self, kind: u8) {
