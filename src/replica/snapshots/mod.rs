@@ -408,12 +408,13 @@ impl Snapshots {
         }
         let has_grown = || {
             let uncovered = self.uncovered_bytes();
-            (uncovered > self.log_bytes_max(node) || self.is_log_overgrown())
+            uncovered > self.log_bytes_max(node)
                 && !(self.keeps_deleted_data(node) && uncovered <= self.undo_log_bytes_max(node))
         };
         self.is_asked_for()
             || self.space.wants_snapshot()
-            || (has_grown() || self.is_outdated(node)) && !self.catch_up.holds_snapshot()
+            || (has_grown() || self.is_log_overgrown() || self.is_outdated(node))
+                && !self.catch_up.holds_snapshot()
     }
 
     /// Whether the present files should stay, because they can undo a mass deletion.

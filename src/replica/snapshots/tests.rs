@@ -165,6 +165,21 @@ fn sealed_segments_beyond_the_allowance_make_a_snapshot_due_although_most_is_cov
     }
 }
 
+/// The value files may be on another file system, so their free quota is no space for the log.
+#[test]
+fn a_mass_deletion_postpones_a_snapshot_only_while_the_log_leaves_its_space() {
+    let small = Figures { share: 60 << 20, segment: 8 << 20, ..Figures::default() };
+    let figures = Figures { files: 70 << 20, values: 1 << 40, is_incremental: true, ..small };
+    for (log, is_due) in [(66, false), (70, true)] {
+        let (mut stage, now) = (Stage::new(), Now::default());
+        stage.snapshots.space.update(now.monotonic, figures);
+        stage.snapshots.undo.update(&stage.node, 1 << 30);
+        stage.snapshots.note_log(5 << 20, log << 20);
+        assert!(stage.snapshots.keeps_deleted_data(&stage.node));
+        assert_eq!(stage.snapshots.is_due(&now, &stage.node), is_due, "{log} MiB");
+    }
+}
+
 #[test]
 fn a_long_log_makes_no_snapshot_due_until_the_newest_one_has_released_it() {
     let (mut stage, now) = (Stage::new(), Now::default());
