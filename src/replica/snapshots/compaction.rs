@@ -27,7 +27,7 @@ pub(super) struct Compaction {
     pub at: Instant,
     /// The log is released up to this index.
     released: LogIndex,
-    /// The last release that the writer has reported, together with the length of the log.
+    /// The last release that the writer had applied when it reported the length of the log.
     pub confirmed: LogIndex,
     /// The archive still needs the entries after this index.
     pub archived: Option<LogIndex>,

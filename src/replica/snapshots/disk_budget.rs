@@ -39,7 +39,7 @@ impl Snapshots {
     /// before half of the allowance is uncovered.
     pub(super) fn is_log_overgrown(&self) -> bool {
         // The allowance plus a segment is at least the length of both open segments, which no
-        // snapshot frees. The minimum of uncovered bytes bounds the frequency of these snapshots.
+        // snapshot frees. The minimum of uncovered bytes limits the snapshots for small writes.
         self.space.segment_bytes().is_some_and(|segment| {
             self.log_bytes > self.log_allowance().saturating_add(segment)
                 && self.uncovered_bytes() > segment / 2

@@ -66,7 +66,8 @@ pub struct LogStatus {
     pub appended_bytes: u64,
     /// Bytes of all segments that hold records.
     pub log_bytes: u64,
-    /// The last [release](GroupWriter::release) that `log_bytes` reflects.
+    /// The last [release](GroupWriter::release). `log_bytes` reflects it, except that the last
+    /// sealed segment stays until the next one has been synced.
     pub released: LogIndex,
     /// The length of the active segment and of the next one.
     pub open_bytes: [u64; 2],

@@ -237,7 +237,7 @@ mod slow {
     #[test]
     fn a_crash_in_the_middle_of_a_repair_loses_nothing() {
         let (disk, journal) = log();
-        for (sequence, at) in [(1, 100), (1, 4126), (2, 8222), (3, 4126)] {
+        for (sequence, at) in [(1, 100), (1, 4126), (2, 8222), (2, 16414), (3, 4126)] {
             let damaged = flipped(&disk, &segment(sequence), at);
             let operations = |disk: &MemoryDisk| {
                 disk.heal();
