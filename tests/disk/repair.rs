@@ -35,6 +35,30 @@ fn damage(path: &Path, block: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+/// Flips a bit of the stored copy of `value`.
+fn damage_value(data: &Path, value: &str) {
+    for path in segments(data) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(value.len()).position(|it| it == value.as_bytes()) {
+            bytes[at] ^= 1;
+            return fs::write(path, bytes).unwrap();
+        }
+    }
+    panic!("no segment holds {value}");
+}
+
+/// Takes snapshots until the log of node `id` holds no member list, as in a long-running cluster.
+fn drop_first_segment(cluster: &Cluster, id: usize) {
+    let first = segments(&cluster.data(id)).remove(0);
+    let (mut client, value) = (Resp::connect(cluster.address(id)), "v".repeat(1 << 19));
+    until("the first segment is dropped", || {
+        assert_eq!(client.ask(&["SET", "filler", &value]), ["+OK "]);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        assert_eq!(client.ask(&["SAVE"]), ["+OK "]);
+        (!first.exists()).then_some(())
+    });
+}
+
 /// Runs `kvorum repair`, and returns its exit code and output.
 fn repair(data: &Path) -> (Option<i32>, String) {
     let output = kvorum().arg("repair").arg("--data").arg(data).run();
@@ -97,6 +121,51 @@ mod slow {
         let other = (1..=3).find(|id| ![leader, damaged].contains(id)).unwrap();
         cluster.kill(other);
         write_keys(&cluster, cluster.leader_of(&[leader, damaged]), 300, 310);
+    }
+
+    #[test]
+    fn a_log_without_a_member_list_is_repaired_with_that_of_the_snapshot() {
+        let mut cluster = Cluster::start(3);
+        let damaged = cluster.followers()[0];
+        drop_first_segment(&cluster, damaged);
+        let leader = cluster.leader();
+        write_keys(&cluster, leader, 0, 10);
+        assert_eq!(cluster.text(leader).ask("SET key to-be-damaged"), "OK");
+        write_keys(&cluster, leader, 10, 20);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        cluster.terminate(damaged);
+        damage_value(&cluster.data(damaged), "to-be-damaged");
+        let (code, words) = repair(&cluster.data(damaged));
+        assert_eq!(code, Some(0), "{words}");
+        cluster.omit_member_flags(damaged);
+        cluster.start_node(damaged);
+        cluster.wait_until_applied(&[1, 2, 3]);
+        assert_has_keys(&cluster, damaged, 20);
+    }
+
+    /// The part that a repair would keep still lists the former members.
+    #[test]
+    fn a_node_that_became_the_only_voter_after_the_damage_is_not_repaired() {
+        for has_snapshot in [false, true] {
+            let mut cluster = Cluster::start(3);
+            let last = cluster.leader();
+            if has_snapshot {
+                drop_first_segment(&cluster, last);
+            }
+            write_keys(&cluster, last, 0, 10);
+            assert_eq!(cluster.text(last).ask("SET key to-be-damaged"), "OK");
+            write_keys(&cluster, last, 10, 20);
+            for id in (1..=3).filter(|id| *id != last) {
+                let (id, server) = (id.to_string(), cluster.address(last));
+                succeeds(kvorum().args(["member", "remove", &id, "--servers", server]));
+            }
+            write_keys(&cluster, last, 20, 30);
+            cluster.terminate(last);
+            damage_value(&cluster.data(last), "to-be-damaged");
+            let (code, words) = repair(&cluster.data(last));
+            assert_eq!(code, Some(1), "{words}");
+            assert!(words.contains("lists no other voter"), "{words}");
+        }
     }
 
     /// One of the two nodes with an acknowledged write loses it, and the other is down. The

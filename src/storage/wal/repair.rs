@@ -49,9 +49,9 @@ pub struct Repair {
     pub damage: Option<WalError>,
     /// The last entry that is kept; 0 when there is none.
     pub kept: LogIndex,
-    /// The last list of members that was found.
+    /// The last list of members that is kept, unless an intact snapshot covers it.
     pub members: Option<MemberList>,
-    /// The last list in the entries that follow a damaged snapshot, which are dropped.
+    /// The last readable list in the segments that are cut or dropped, with the same exception.
     pub dropped_members: Option<MemberList>,
     plan: Plan,
 }
@@ -169,12 +169,29 @@ pub fn diagnose(
         }
         _ => plan,
     };
-    let mut dropped = Kept { snapshot_index: claimed, members: None };
-    if claimed > snapshot_index {
-        read_whole_part(disk, &identity, first_run, claimed, &mut dropped)?;
-    }
-    let (members, dropped_members) = (kept.members, dropped.members);
+    let mut dropped = sequences.iter().rev().take_while(|sequence| **sequence >= plan.sequence);
+    let dropped_members =
+        dropped.find_map(|sequence| last_members_in(disk, &identity, *sequence, snapshot_index));
+    let members = kept.members;
     Ok(Some(Repair { damage, kept: position.state.end.index, members, dropped_members, plan }))
+}
+
+/// Returns the last member list after `snapshot_index` that can be read from a damaged segment.
+fn last_members_in(
+    disk: &dyn Disk,
+    identity: &Identity,
+    sequence: u64,
+    snapshot_index: LogIndex,
+) -> Option<MemberList> {
+    let contents = read(disk, sequence).ok()?;
+    let HeaderBlock::Valid(header) = SegmentHeader::decode(&contents) else { return None };
+    if header.identity != *identity || header.sequence != sequence {
+        return None;
+    }
+    // The segment is about to be dropped, so its errors must not prevent the repair.
+    let mut found = Kept { snapshot_index, members: None };
+    _ = read_past_damage(disk, &contents, &header, |record| _ = found.see(record));
+    found.members
 }
 
 /// Returns the highest index that the log has held, according to its last segment.
@@ -231,16 +248,18 @@ fn last_promise(
             let (expected, found) = (header.segment_bytes, contents.len() as u64);
             return Err(lost(Fault::FileLength { expected, found }));
         }
-        let last = last_position_in(disk, &contents, &header)?;
+        let last = read_past_damage(disk, &contents, &header, |_| {})?;
         return Ok(Promise::of(&last.state));
     }
     Err(WalError::Missing { path: disk.path(&segment_name(1)) })
 }
 
-fn last_position_in(
+/// Visits the readable records of a segment, and returns the position at its end.
+fn read_past_damage(
     disk: &dyn Disk,
     contents: &[u8],
     header: &SegmentHeader,
+    mut visit: impl FnMut(&RecordView<'_>),
 ) -> Result<Position, WalError> {
     let path = || disk.path(&segment_name(header.sequence));
     let mut scan = SegmentScan::new(contents, header);
@@ -253,7 +272,7 @@ fn last_position_in(
             defect: odd.defect,
         })?;
         match next {
-            Next::Group => {}
+            Next::Group => group.iter().for_each(|found| visit(&found.record)),
             Next::End(stop) if scan.durable_record_is_lost() => {
                 if !scan.resume_after(stop.offset) {
                     let (offset, fault) = (stop.offset as u64, stop.fault);
@@ -273,11 +292,11 @@ fn last_position_in(
     }
 }
 
-/// A visitor for the part of the log that can be kept.
+/// A visitor that finds the member list, and the end of what the snapshots let a repair keep.
 struct Kept {
     /// Intact snapshots cover all entries up to this index.
     snapshot_index: LogIndex,
-    /// The last member list.
+    /// The last member list after that index.
     members: Option<MemberList>,
 }
 
@@ -285,7 +304,9 @@ impl Kept {
     fn see(&mut self, record: &RecordView<'_>) -> Result<(), ReplayError> {
         match record {
             // A list is always alone in its batch.
-            RecordView::Batch { header, bytes } if header.count == 1 => {
+            RecordView::Batch { header, bytes }
+                if header.count == 1 && header.first_index > self.snapshot_index =>
+            {
                 for (_, command) in batch::entries(header.first_index, bytes) {
                     if let Op::Membership(list) = command.op {
                         let list = MemberList::decode(list).map_err(ReplayError::Members)?;

@@ -62,9 +62,11 @@ pub fn repair(
     let claimed = damaged.first().map_or(LogIndex(0), |newest| newest.index);
     let found = wal::diagnose(files, snapshot_index, claimed).map_err(ServeError::Log)?;
     let Some(found) = found else { return Ok(None) };
-    // The list that the node will start with must name other voters.
+    // The list that the node will start with must name other voters, and so must a later one.
     let members = match &valid {
-        Some(valid) if valid.index >= found.kept => Some(members_of(files, valid, &identity)?),
+        Some(valid) if valid.index >= found.kept || found.members.is_none() => {
+            Some(members_of(files, valid, &identity)?)
+        }
         _ => found.members.clone(),
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
