@@ -35,16 +35,19 @@ fn damage(path: &Path, block: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Flips a bit of the stored copy of `value`.
-fn damage_value(data: &Path, value: &str) {
-    for path in segments(data) {
-        let mut bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(value.len()).position(|it| it == value.as_bytes()) {
-            bytes[at] ^= 1;
-            return fs::write(path, bytes).unwrap();
-        }
-    }
-    panic!("no segment holds {value}");
+/// Returns the segment that holds `value`, and the offset of the value in it.
+fn find_value(data: &Path, value: &str) -> (PathBuf, usize) {
+    let found = segments(data).into_iter().find_map(|path| {
+        let bytes = fs::read(&path).unwrap();
+        Some((path, bytes.windows(value.len()).position(|it| it == value.as_bytes())?))
+    });
+    found.expect("a segment holds the value")
+}
+
+fn flip_bit(path: &Path, at: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
 }
 
 /// Takes snapshots until the log of node `id` holds no member list, as in a long-running cluster.
@@ -134,7 +137,8 @@ mod slow {
         write_keys(&cluster, leader, 10, 20);
         cluster.wait_until_applied(&[1, 2, 3]);
         cluster.terminate(damaged);
-        damage_value(&cluster.data(damaged), "to-be-damaged");
+        let (path, at) = find_value(&cluster.data(damaged), "to-be-damaged");
+        flip_bit(&path, at);
         let (code, words) = repair(&cluster.data(damaged));
         assert_eq!(code, Some(0), "{words}");
         cluster.omit_member_flags(damaged);
@@ -146,24 +150,29 @@ mod slow {
     /// The part that a repair would keep still lists the former members.
     #[test]
     fn a_node_that_became_the_only_voter_after_the_damage_is_not_repaired() {
-        for has_snapshot in [false, true] {
+        for (has_snapshot, damages_header) in [(false, false), (true, false), (true, true)] {
             let mut cluster = Cluster::start(3);
             let last = cluster.leader();
             if has_snapshot {
                 drop_first_segment(&cluster, last);
             }
-            write_keys(&cluster, last, 0, 10);
-            assert_eq!(cluster.text(last).ask("SET key to-be-damaged"), "OK");
-            write_keys(&cluster, last, 10, 20);
+            let mut client = Resp::connect(cluster.address(last));
             for id in (1..=3).filter(|id| *id != last) {
+                assert_eq!(client.ask(&["SET", "key", &format!("before-{id}")]), ["+OK "]);
                 let (id, server) = (id.to_string(), cluster.address(last));
                 succeeds(kvorum().args(["member", "remove", &id, "--servers", server]));
             }
-            write_keys(&cluster, last, 20, 30);
+            // These writes seal the segment, so that the end of the log stays intact.
+            let filler = "v".repeat(1 << 19);
+            for _ in 0..20 {
+                assert_eq!(client.ask(&["SET", "filler", &filler]), ["+OK "]);
+            }
             cluster.terminate(last);
-            damage_value(&cluster.data(last), "to-be-damaged");
+            let removed_last = if last == 3 { 2 } else { 3 };
+            let (path, at) = find_value(&cluster.data(last), &format!("before-{removed_last}"));
+            flip_bit(&path, if damages_header { 16 } else { at });
             let (code, words) = repair(&cluster.data(last));
-            assert_eq!(code, Some(1), "{words}");
+            assert_eq!(code, Some(1), "{has_snapshot} {damages_header}: {words}");
             assert!(words.contains("lists no other voter"), "{words}");
         }
     }

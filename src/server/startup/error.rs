@@ -47,9 +47,10 @@ pub enum ServeError {
     },
     /// The log is damaged, and no other voter can have the lost entries.
     #[error(
-        "{directory}: the log has lost entries, and the remaining log lists no other voter to \
-         fetch them from; pass the initial member list (kvorum serve --repair-from-peers --member \
-         ...), {}, or, for a single node, restore a backup (kvorum restore)",
+        "{directory}: the log has lost entries, and the directory lists no other voter to fetch \
+         them from; if its member list is lost too, pass the initial one (kvorum serve \
+         --repair-from-peers --member ...); otherwise {}, or, for a single node, restore a \
+         backup (kvorum restore)",
         replacement(None)
     )]
     NoOtherVoter {

@@ -31,7 +31,7 @@ use super::reader::{
     read_whole_part,
 };
 use super::record::RecordView;
-use super::scan::{FoundRecord, Next, Position, SegmentScan};
+use super::scan::{FoundRecord, Next, Position, SegmentScan, intact_records};
 use super::spare::prepare;
 use super::state::LogState;
 use super::writer::{start_header, start_segment};
@@ -51,7 +51,8 @@ pub struct Repair {
     pub kept: LogIndex,
     /// The last list of members that is kept, unless an intact snapshot covers it.
     pub members: Option<MemberList>,
-    /// The last readable list in the segments that are cut or dropped, with the same exception.
+    /// The last intact list in the segments that are cut or dropped, unless an intact snapshot
+    /// covers it.
     pub dropped_members: Option<MemberList>,
     plan: Plan,
 }
@@ -169,29 +170,16 @@ pub fn diagnose(
         }
         _ => plan,
     };
-    let mut dropped = sequences.iter().rev().take_while(|sequence| **sequence >= plan.sequence);
-    let dropped_members =
-        dropped.find_map(|sequence| last_members_in(disk, &identity, *sequence, snapshot_index));
-    let members = kept.members;
-    Ok(Some(Repair { damage, kept: position.state.end.index, members, dropped_members, plan }))
-}
-
-/// Returns the last member list after `snapshot_index` that can be read from a damaged segment.
-fn last_members_in(
-    disk: &dyn Disk,
-    identity: &Identity,
-    sequence: u64,
-    snapshot_index: LogIndex,
-) -> Option<MemberList> {
-    let contents = read(disk, sequence).ok()?;
-    let HeaderBlock::Valid(header) = SegmentHeader::decode(&contents) else { return None };
-    if header.identity != *identity || header.sequence != sequence {
-        return None;
+    let mut dropped = Kept { snapshot_index, members: None };
+    for &sequence in sequences.iter().filter(|sequence| **sequence >= plan.sequence) {
+        let contents = read(disk, sequence)
+            .map_err(|source| io_error(disk, "read", &segment_name(sequence), source))?;
+        // These records are not replayed, so an invalid one must not prevent the repair.
+        intact_records(&contents, identity.incarnation, sequence)
+            .for_each(|record| _ = dropped.see(&record));
     }
-    // The segment is about to be dropped, so its errors must not prevent the repair.
-    let mut found = Kept { snapshot_index, members: None };
-    _ = read_past_damage(disk, &contents, &header, |record| _ = found.see(record));
-    found.members
+    let (members, dropped_members) = (kept.members, dropped.members);
+    Ok(Some(Repair { damage, kept: position.state.end.index, members, dropped_members, plan }))
 }
 
 /// Returns the highest index that the log has held, according to its last segment.
@@ -248,18 +236,16 @@ fn last_promise(
             let (expected, found) = (header.segment_bytes, contents.len() as u64);
             return Err(lost(Fault::FileLength { expected, found }));
         }
-        let last = read_past_damage(disk, &contents, &header, |_| {})?;
+        let last = last_position_in(disk, &contents, &header)?;
         return Ok(Promise::of(&last.state));
     }
     Err(WalError::Missing { path: disk.path(&segment_name(1)) })
 }
 
-/// Visits the readable records of a segment, and returns the position at its end.
-fn read_past_damage(
+fn last_position_in(
     disk: &dyn Disk,
     contents: &[u8],
     header: &SegmentHeader,
-    mut visit: impl FnMut(&RecordView<'_>),
 ) -> Result<Position, WalError> {
     let path = || disk.path(&segment_name(header.sequence));
     let mut scan = SegmentScan::new(contents, header);
@@ -272,7 +258,7 @@ fn read_past_damage(
             defect: odd.defect,
         })?;
         match next {
-            Next::Group => group.iter().for_each(|found| visit(&found.record)),
+            Next::Group => {}
             Next::End(stop) if scan.durable_record_is_lost() => {
                 if !scan.resume_after(stop.offset) {
                     let (offset, fault) = (stop.offset as u64, stop.fault);

@@ -5,8 +5,8 @@ use kvorum_protocol::{DecodeError, LogIndex, Lsn};
 
 use super::error::{Fault, RecordDefect};
 use super::layout::{
-    FLAG_END_OF_GROUP, HeaderFault, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES,
-    SegmentHeader, record_bytes,
+    FLAG_END_OF_GROUP, HeaderFault, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordHeader,
+    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
 };
 use super::record::{BodyFault, RecordView, decode_body, repeats};
 use super::state::LogState;
@@ -152,8 +152,9 @@ impl<'v> SegmentScan<'v> {
     ///
     /// The skipped records are unknown. Later records are validated against that state as usual.
     pub fn resume_after(&mut self, offset: usize) -> bool {
-        let mut blocks = self.blocks_after(offset);
-        let found = blocks.find_map(|block| self.state_after_group(block));
+        // The damaged record may be inside a group, but the later groups are block-aligned.
+        let blocks = self.blocks_after((offset + 1).next_multiple_of(BLOCK_BYTES));
+        let found = [offset].into_iter().chain(blocks).find_map(|at| self.state_after_group(at));
         let found = found.filter(|(_, position)| position.lsn >= self.position.lsn);
         let Some((offset, position)) = found else { return false };
         self.offset = offset;
@@ -335,6 +336,33 @@ impl<'v> SegmentScan<'v> {
         let last = self.segment.len().saturating_sub(RECORD_HEADER_BYTES);
         (offset..=last).step_by(BLOCK_BYTES)
     }
+}
+
+/// Returns each record of a damaged segment whose own checksums match, whatever precedes it.
+pub fn intact_records(
+    segment: &[u8],
+    incarnation: u64,
+    sequence: u64,
+) -> impl Iterator<Item = RecordView<'_>> {
+    let mut offset = SEGMENT_HEADER_BYTES;
+    std::iter::from_fn(move || {
+        loop {
+            let rest = segment.get(offset..)?;
+            let Ok((header, _)) = RecordHeader::decode(rest) else {
+                offset += RECORD_ALIGNMENT;
+                continue;
+            };
+            let is_own = (header.segment, header.incarnation) == (sequence, incarnation);
+            let body_bytes = header.body_bytes as usize;
+            offset += if is_own { record_bytes(body_bytes) } else { RECORD_ALIGNMENT };
+            if is_own
+                && let Some(body) = rest[RECORD_HEADER_BYTES..].get(..body_bytes)
+                && let Ok(record) = decode_body(header.kind, header.body_crc, body)
+            {
+                return Some(record);
+            }
+        }
+    })
 }
 
 enum Unreadable {

@@ -123,6 +123,21 @@ fn a_log_can_be_repaired_again_before_it_catches_up() {
     check_repaired(&journal, repair(&again).unwrap().unwrap());
 }
 
+#[test]
+fn damage_to_a_later_record_of_a_group_in_the_last_segment_is_repaired() {
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+    let mut log = Running::open_with(&disk, &mut journal, small()).unwrap();
+    log.vote(&mut journal);
+    log.batch(&mut journal, 1000);
+    log.sync(&mut journal).unwrap();
+    log.writer.close().unwrap();
+    // These bytes are in the header and the body of the batch, which follows the vote.
+    for at in (BLOCK_BYTES + 80..BLOCK_BYTES + 500).step_by(20) {
+        let damaged = flipped(&disk, &segment(1), at);
+        check_repaired(&journal, repair(&damaged).unwrap().unwrap());
+    }
+}
+
 /// No budget limits the segments during a repair, and the disk may have no space for a long one.
 #[test]
 fn a_repair_creates_no_long_segment() {

@@ -65,7 +65,11 @@ pub fn open(
         Err(error) if config.repair_from_peers && is_damage(&error) => error,
         other => return other,
     };
-    log::error!("{error}");
+    match &error {
+        // Its remedy is the repair that follows.
+        ServeError::Log(damage) => log::error!("{}", damage.finding()),
+        other => log::error!("{other}"),
+    }
     let repaired = match repair(disk, &config.data, config.members.as_ref()) {
         Ok(Some(repaired)) => repaired,
         Err(cause) if config.repair_from_peers => return Err(cause),

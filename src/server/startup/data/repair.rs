@@ -71,10 +71,11 @@ pub fn repair(
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
     let head = snapshot::newest_head(files, identity.cluster)
-        .filter(|head| valid.is_none() && head.end.index > found.kept);
-    let members = head.as_ref().map(|head| &head.members).or(members.as_ref()).or(configured);
+        .filter(|head| head.end.index > found.kept.max(snapshot_index))
+        .map(|head| head.members);
+    let members = head.as_ref().filter(|_| valid.is_none()).or(members.as_ref()).or(configured);
     let is_alone = |members| !names_others(members, identity.node);
-    if members.is_none_or(is_alone) || found.dropped_members.as_ref().is_some_and(is_alone) {
+    if members.is_none_or(is_alone) || head.iter().chain(&found.dropped_members).any(is_alone) {
         return Err(ServeError::NoOtherVoter { directory: directory.to_owned() });
     }
     if damaged.iter().any(SnapshotInfo::is_incremental) || snapshot::has_unlisted_links(files) {
