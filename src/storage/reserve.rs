@@ -9,6 +9,7 @@
 //! of an empty store. The log that it replaces does not count, because segments may be recycled.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use crate::disk::Disk;
 use crate::snapshot::{self, SnapshotInfo};
@@ -25,6 +26,32 @@ const LEFT_BYTES: u64 = 64 << 10;
 
 /// The snapshot of a nearly empty store takes at most this much. It may use the last space.
 const EMPTY_BYTES: u64 = 128 << 10;
+
+/// This count is global, because the members of one process may share a file system.
+static PENDING_ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
+
+/// Exists from the release of reserved space until a snapshot or a segment has allocated it.
+#[must_use]
+pub(crate) struct PendingAllocation(());
+
+impl PendingAllocation {
+    fn begin() -> PendingAllocation {
+        PENDING_ALLOCATIONS.fetch_add(1, SeqCst);
+        PendingAllocation(())
+    }
+}
+
+impl Drop for PendingAllocation {
+    fn drop(&mut self) {
+        PENDING_ALLOCATIONS.fetch_sub(1, SeqCst);
+    }
+}
+
+/// Whether free space may be that of a reserve, on its way to a snapshot or a segment.
+#[must_use]
+pub fn has_pending_allocation() -> bool {
+    PENDING_ALLOCATIONS.load(SeqCst) > 0
+}
 
 /// Returns the remainder for a snapshot of `bytes`, whose predecessors take `replaced` bytes.
 fn remainder(bytes: u64, replaced: u64) -> u64 {
@@ -72,11 +99,18 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Res
 }
 
 /// Shrinks the reserve so that `bytes` are free, unless less than `kept_bytes` would remain.
-pub(crate) fn make_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> io::Result<()> {
-    match size(disk).checked_sub(bytes.saturating_sub(disk.free_bytes()?)) {
-        Some(rest) if rest >= kept_bytes => resize(disk, rest, 0),
-        _ => Ok(()),
-    }
+/// Returns a guard if it has released space.
+pub(crate) fn make_space(
+    disk: &dyn Disk,
+    bytes: u64,
+    kept_bytes: u64,
+) -> Option<PendingAllocation> {
+    let lacking = bytes.saturating_sub(disk.free_bytes().ok()?);
+    let rest = size(disk).checked_sub(lacking).filter(|rest| lacking > 0 && *rest >= kept_bytes)?;
+    let pending = PendingAllocation::begin();
+    // The caller's allocation reports it if the space is still missing.
+    _ = resize(disk, rest, 0);
+    Some(pending)
 }
 
 /// Returns the free space minus the amount by which the reserve is smaller than `kept_bytes`. That
@@ -94,27 +128,28 @@ pub(crate) fn unreserved_bytes(
     Ok(free.saturating_add(removed_bytes).saturating_sub(lacking))
 }
 
-/// Frees space for a snapshot of `bytes`, and returns whether it is so scarce that the snapshot
-/// should allocate it at once.
+/// Frees space for a snapshot of `bytes`, and returns a guard if it is so scarce that the
+/// snapshot should allocate it at once.
 ///
 /// # Errors
 /// The available space, if it does not suffice. The reserve then stays for a smaller snapshot.
-pub(crate) fn claim(disk: &dyn Disk, bytes: u64) -> Result<bool, u64> {
+pub(crate) fn claim(disk: &dyn Disk, bytes: u64) -> Result<Option<PendingAllocation>, u64> {
     // If the file system does not report its space, the write is attempted.
-    let Ok(free) = disk.free_bytes() else { return Ok(false) };
+    let Ok(free) = disk.free_bytes() else { return Ok(None) };
     if free / 4 > bytes.max(SMALL_BYTES) {
-        return Ok(false);
+        return Ok(None);
     }
     let size = size(disk);
     let replaced = snapshot::list(disk).iter().flatten().map(SnapshotInfo::file_bytes).sum();
     let kept = kept_bytes(bytes, free + size, replaced)?;
+    let pending = PendingAllocation::begin();
     // A full copy-on-write file system may refuse to truncate a file.
     let has_remainder = kept > 0 && resize(disk, kept, 0).is_ok();
     if !has_remainder && size > 0 {
         // If this fails, the snapshot fails with the same cause or does not need the space.
         _ = disk.remove(RESERVE_NAME);
     }
-    Ok(true)
+    Ok(Some(pending))
 }
 
 /// Returns how much of `space` stays reserved during a snapshot of `bytes`.

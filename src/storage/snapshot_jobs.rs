@@ -239,7 +239,7 @@ impl SnapshotWork {
         self.writer = None;
         let index = head.end.index;
         self.receiver.abort_up_to(index);
-        let is_scarce = reserve::claim(&*self.disk, bytes).map_err(|available| {
+        let pending = reserve::claim(&*self.disk, bytes).map_err(|available| {
             SnapshotDone::NoSpace { index, available, error: self.shortage(available, bytes) }
         })?;
         // Compaction after this snapshot may drop the log entry that holds the secret.
@@ -265,7 +265,7 @@ impl SnapshotWork {
             writer = writer.incremental();
             self.has_links = true;
         }
-        if is_scarce {
+        if pending.is_some() {
             writer.allocate(bytes);
         }
         self.writer = Some((index, writer.with_throttle(self.throttle())));
@@ -315,6 +315,7 @@ impl SnapshotWork {
         part: &SnapshotChunk,
         send: &mut dyn FnMut(SnapshotDone),
     ) -> Result<(), SnapshotError> {
+        let mut pending = None;
         if self.receiver.is_beginning(part) {
             let mib = part.total_bytes >> 20;
             log::info!(
@@ -325,12 +326,13 @@ impl SnapshotWork {
             self.receiver.abort();
             let claim = || reserve::claim(&*self.disk, part.total_bytes);
             // The sender may be damaged too, so those files go only if the copy cannot begin.
-            claim()
+            pending = claim()
                 .inspect_err(|_| self.discard_damaged())
                 .or_else(|_| claim())
                 .map_err(|available| self.shortage(available, part.total_bytes))?;
         }
         let Some(offset) = self.receiver.take(part)? else { return Ok(()) };
+        drop(pending);
         send(SnapshotDone::Kept { index: part.index, file: part.file, offset });
         if self.receiver.is_whole() {
             let (info, head) = self.receiver.finish(self.cluster)?;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use kvorum_core::{Recovery, ReplayError};
 use kvorum_protocol::{LogIndex, Lsn};
 
-use super::WalConfig;
 use super::error::{Fault, WalError};
 use super::identity::{self, IDENTITY_NAME, Identity};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
@@ -22,6 +21,7 @@ use super::spare::{Spare, prepare};
 use super::state::LogState;
 use super::writer::{Active, Writer, start_header, start_segment};
 use super::zeros::{Pace, write_zeros};
+use super::{ReserveUse, WalConfig};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
 /// Receives the log's records during recovery.
@@ -266,8 +266,9 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
     let identity = config.identity;
     let name = segment_name(1);
     let position = Position::default();
-    let spare = prepare(&*disk, 1, config.segment_bytes(1), None, 0, Pace::Full)
-        .map_err(|source| io_error(&*disk, "create", &name, source))?;
+    let spare =
+        prepare(&*disk, 1, config.segment_bytes(1), None, ReserveUse::default(), Pace::Full)
+            .map_err(|source| io_error(&*disk, "create", &name, source))?;
     let header = start_header(&identity, &spare, &position);
     start_segment(&*spare.file, &header)
         .map_err(|source| io_error(&*disk, "write", &name, source))?;

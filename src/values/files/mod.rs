@@ -143,7 +143,11 @@ impl ValueFiles {
         let files = Arc::clone(&self.0);
         let write = move || {
             while files.blocks.wait() {
-                files.write_or_pause();
+                // The waiting blocks must not take the space that the reserve has released.
+                match files.shared.host.is_space_claimed() {
+                    true => thread::park_timeout(RETRY_PAUSE / 16),
+                    false => files.write_or_pause(),
+                }
             }
         };
         thread::Builder::new().name("kvorum-spill".into()).spawn(write).map(drop)

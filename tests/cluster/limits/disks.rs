@@ -234,6 +234,24 @@ mod long {
     }
 
     #[test]
+    fn waiting_values_do_not_take_the_reserve_from_a_snapshot_that_is_slow_to_start() {
+        let started = strace::is_allowed().then(|| start(9 * DISK_MIB, &[])).flatten();
+        let Some((disk, mut server, mut client)) = started else { return };
+        assert_eq!(run_until_refused(&mut client, 10, (0..2500).map(set_large)), None);
+        server.kill();
+        let _ballast = disk.fill_completely();
+        // The values that remain exceed the memory, so they wait for space in the value files.
+        let server = Server::start_in(server.data(), &[TIERED, "--quorum-timeout-ms=60000"]);
+        let mut client = Resp::connect(server.address());
+        let slow = Strace::delay_open(server.pid(), &server.data().join("snapshot.tmp"), "1s");
+        let deletion = String::from_iter((250..2500).map(|key| format!(" {key}")));
+        assert_eq!(ask(&mut client, &format!("DEL{deletion}")), ":2250");
+        until("a snapshot fits", || ask(&mut client, "SAVE").find("+OK"));
+        slow.detach();
+        until("writes resume", || ask(&mut client, &set_large(0)).find("+OK"));
+    }
+
+    #[test]
     fn value_files_are_compacted_on_a_full_disk() {
         let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(3 * DISK_MIB)) else { return };
         let data = tempfile::tempdir().unwrap();

@@ -3,6 +3,8 @@
 use std::io;
 
 use crate::disk::{AlignedBuffer, Disk, DiskFile};
+use crate::reserve::make_space;
+use crate::wal::ReserveUse;
 use crate::wal::layout::{SEGMENT_HEADER_BYTES, segment_name};
 use crate::wal::zeros::{Pace, write_zeros};
 
@@ -33,17 +35,17 @@ pub struct TooLittleSpace {
     needed_bytes: u64,
 }
 
-/// Durably creates the segment `sequence`, with a zeroed header block. A new file leaves
-/// `kept_bytes` for the reserve.
+/// Durably creates the segment `sequence`, with a zeroed header block. A new file treats the
+/// reserve as `reserve` specifies.
 pub fn prepare(
     disk: &dyn Disk,
     sequence: u64,
     bytes: u64,
     recycle: Option<Released>,
-    kept_bytes: u64,
+    reserve: ReserveUse,
     pace: Pace<'_>,
 ) -> io::Result<Spare> {
-    let made = make(disk, sequence, bytes, recycle, kept_bytes, pace);
+    let made = make(disk, sequence, bytes, recycle, reserve, pace);
     if made.is_err() {
         // A partial segment would waste scarce space. Recovery also removes it.
         let _ = disk.remove(SPARE_TMP_NAME);
@@ -56,7 +58,7 @@ fn make(
     sequence: u64,
     bytes: u64,
     recycle: Option<Released>,
-    kept_bytes: u64,
+    reserve: ReserveUse,
     pace: Pace<'_>,
 ) -> io::Result<Spare> {
     let recycled = match recycle {
@@ -68,8 +70,15 @@ fn make(
         None => {
             // Remove a spare of another size, to free space for its replacement.
             ignore_missing(disk.remove(&segment_name(sequence)))?;
+            let ReserveUse { kept_bytes, may_shrink } = reserve;
+            let pending =
+                may_shrink.then(|| make_space(disk, bytes + bytes / 8, kept_bytes)).flatten();
             check_space(disk, bytes, 0, kept_bytes)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
+            // The zeros may take seconds, which is too long for the value files to wait.
+            if let Some(_pending) = pending {
+                file.allocate(bytes);
+            }
             let filled = write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
             (file, filled)
         }

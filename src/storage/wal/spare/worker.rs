@@ -82,11 +82,7 @@ impl Drop for Worker {
 pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<Spare>> {
     match job {
         Job::Prepare { sequence, bytes, recycle, reserve } => {
-            if recycle.is_none() && reserve.may_shrink {
-                // The preparation reports it if the space is still missing.
-                _ = crate::reserve::make_space(disk, bytes + bytes / 8, reserve.kept_bytes);
-            }
-            prepare(disk, *sequence, *bytes, *recycle, reserve.kept_bytes, pace).map(Some)
+            prepare(disk, *sequence, *bytes, *recycle, *reserve, pace).map(Some)
         }
         Job::Remove(released) => {
             let name = segment_name(released.sequence);
