@@ -205,7 +205,9 @@ impl Health {
     /// Returns the condition because of which a leader should start a transfer now, if any.
     pub(super) fn reason_to_step_down(&self, config: &RaftConfig) -> Option<Condition> {
         let unfit = self.conditions.iter().filter(|it| !it.row().is_fit);
-        unfit.filter(|it| *it != Condition::CommitStalled).find(|&condition| {
+        // A new leader keeps `NoLeader` until its next check.
+        let ignored = [Condition::CommitStalled, Condition::NoLeader];
+        unfit.filter(|it| !ignored.contains(it)).find(|&condition| {
             // The acknowledgements show at once whether the other logs have stalled too, and a disk
             // is only too small if the others have reported more space.
             matches!(condition, Condition::LogDiskStalled | Condition::DiskTooSmall)
@@ -386,5 +388,27 @@ impl Local {
         // No node of a store that has not formed would serve them.
         let mut conditions = health.conditions.iter().filter(|it| *it != Condition::NotFormed);
         health.is_evacuating = !is_outage && conditions.any(|it| it.row().serves < Serves::Reads);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::MemberList;
+
+    use super::*;
+    use crate::NodeConfig;
+
+    #[test]
+    fn a_new_leader_does_not_step_down_for_its_time_without_a_leader() {
+        let members = MemberList::lone(NodeId(1), "a:1").unwrap();
+        let config = NodeConfig::new(NodeId(1), members).for_raft();
+        for (condition, steps_down) in [(Condition::NoLeader, false), (Condition::NoData, true)] {
+            let mut health = Health::new(true);
+            health.set_cause(condition, true);
+            while !health.has_outlasted_reports(condition, &config) {
+                health.update(health.checked_at.after(CHECK_GAP_MAX), &config);
+            }
+            assert_eq!(health.reason_to_step_down(&config), steps_down.then_some(condition));
+        }
     }
 }
