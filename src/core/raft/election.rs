@@ -159,6 +159,7 @@ impl Raft {
         // The sync of the vote has covered the log, so this node can no longer lose those entries.
         self.local.policy = Policy { barrier: first_index, synced_commit, ..Policy::default() };
         self.local.election.become_leader(first_index);
+        self.local.end_no_leader();
         self.local.transitions.push_back(Transition::Elected);
         let reason = match self.local.election.is_lone_voter() {
             true => EventReason::OnlyVoter,
@@ -265,6 +266,7 @@ impl Raft {
                     .events
                     .on_role_ending(&self.local.election, EventReason::LeaderIs(leader));
                 self.local.election.become_follower(Some(leader));
+                self.local.end_no_leader();
                 self.local.events.on_leader(self.local.election.term(), leader);
                 self.local.transitions.push_back(Transition::Connected);
             }

@@ -2,7 +2,8 @@
 //!
 //! A *cause* is a problem that the last check has found. It becomes a condition once it has lasted
 //! for that condition's [`delay`], and the condition ends with the first check without it. Raft
-//! finds the causes in its log and its role. The node and the shell set the others.
+//! finds the causes in its log and its role. The node and the shell set the others. Only
+//! [`Condition::NoLeader`] also ends between two checks, as soon as a leader is known.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -205,8 +206,8 @@ impl Health {
     /// Returns the condition because of which a leader should start a transfer now, if any.
     pub(super) fn reason_to_step_down(&self, config: &RaftConfig) -> Option<Condition> {
         let unfit = self.conditions.iter().filter(|it| !it.row().is_fit);
-        // A new leader keeps `NoLeader` until its next check.
-        let ignored = [Condition::CommitStalled, Condition::NoLeader];
+        // A leader has all committed entries, and `Behind` covers one that applies them slowly.
+        let ignored = [Condition::CommitStalled, Condition::NoData];
         unfit.filter(|it| !ignored.contains(it)).find(|&condition| {
             // The acknowledgements show at once whether the other logs have stalled too, and a disk
             // is only too small if the others have reported more space.
@@ -372,6 +373,17 @@ impl Raft {
 }
 
 impl Local {
+    /// Ends [`Condition::NoLeader`] before the next check. Otherwise the winner of an election
+    /// would count as unfit, and a second loss of the leader would continue the first one's timer.
+    /// The cause stays set, so that [`Health::deadline`] still schedules that check.
+    pub(super) fn end_no_leader(&mut self) {
+        self.health.conditions.set(Condition::NoLeader, false);
+        self.health.durations[Condition::NoLeader as usize] = Duration::ZERO;
+        if self.health.is_evacuating {
+            self.update_evacuation();
+        }
+    }
+
     /// Decides whether the clients should leave. During an outage, no other node would serve them.
     fn update_evacuation(&mut self) {
         let Local { health, election, config, now, .. } = self;
@@ -388,27 +400,5 @@ impl Local {
         // No node of a store that has not formed would serve them.
         let mut conditions = health.conditions.iter().filter(|it| *it != Condition::NotFormed);
         health.is_evacuating = !is_outage && conditions.any(|it| it.row().serves < Serves::Reads);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kvorum_protocol::MemberList;
-
-    use super::*;
-    use crate::NodeConfig;
-
-    #[test]
-    fn a_new_leader_does_not_step_down_for_its_time_without_a_leader() {
-        let members = MemberList::lone(NodeId(1), "a:1").unwrap();
-        let config = NodeConfig::new(NodeId(1), members).for_raft();
-        for (condition, steps_down) in [(Condition::NoLeader, false), (Condition::NoData, true)] {
-            let mut health = Health::new(true);
-            health.set_cause(condition, true);
-            while !health.has_outlasted_reports(condition, &config) {
-                health.update(health.checked_at.after(CHECK_GAP_MAX), &config);
-            }
-            assert_eq!(health.reason_to_step_down(&config), steps_down.then_some(condition));
-        }
     }
 }

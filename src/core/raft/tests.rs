@@ -320,6 +320,45 @@ fn clients_stay_during_the_election_that_ends_an_outage() {
 }
 
 #[test]
+fn an_outage_ends_as_soon_as_a_leader_is_known() {
+    // The election ends at different times between two health checks.
+    for seconds in 5..12 {
+        let mut cluster = Cluster::new(start);
+        cluster.members.iter_mut().for_each(|raft| raft.local.health = Health::new(true));
+        for _ in 0..seconds * 100 {
+            cluster.now.monotonic = cluster.now.monotonic.after(Duration::from_millis(10));
+            for id in IDS {
+                cluster.isolated = Some(id);
+                cluster.turn(id);
+            }
+        }
+        assert!(cluster.members.iter().all(|raft| raft.health().is_evacuating()));
+        cluster.isolated = None;
+        for _ in 0..500 {
+            cluster.run_for(Duration::from_millis(10));
+            for raft in cluster.members.iter().filter(|raft| raft.leader().is_some()) {
+                assert!(raft.health().conditions().is_empty() && !raft.health().is_evacuating());
+                assert_eq!(raft.health().duration(Condition::NoLeader), Duration::ZERO);
+            }
+        }
+        let leader = cluster.leader();
+        cluster.assert_converged(leader);
+    }
+}
+
+#[test]
+fn a_leader_does_not_step_down_because_it_has_waited_for_its_first_commit() {
+    let mut cluster = Cluster::elected();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    assert!(cluster.member(leader).health().conditions().has(Condition::NoData));
+    for follower in followers {
+        cluster.member(leader).health_mut().set_report(follower, Some(HealthReport::default()));
+    }
+    cluster.run();
+    assert_eq!(cluster.leader(), leader);
+}
+
+#[test]
 fn long_commands_do_not_hide_that_a_member_is_behind() {
     let mut cluster = Cluster::elected();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);

@@ -38,8 +38,10 @@ impl HealthMonitor {
     /// Reacts to the core's last check, unless it has already.
     #[inline]
     pub fn follow(&mut self, now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
-        let checked_at = group.replica.node.raft().health().checked_at();
-        if std::mem::replace(&mut self.checked_at, checked_at) != checked_at {
+        let health = group.replica.node.raft().health();
+        let checked_at = std::mem::replace(&mut self.checked_at, health.checked_at());
+        // An election ends a condition between two checks.
+        if checked_at != self.checked_at || health.conditions() != self.logged {
             set_causes(now, clients, group);
             clients.exchange_conditions(&mut group.replica.node);
             self.log_changes(&group.replica.node);
