@@ -47,7 +47,7 @@ impl Drop for PendingAllocation {
     }
 }
 
-/// Whether free space may be that of a reserve, on its way to a snapshot or a segment.
+/// Whether a reserve has released space that is not allocated yet.
 #[must_use]
 pub fn has_pending_allocation() -> bool {
     PENDING_ALLOCATIONS.load(SeqCst) > 0
@@ -99,7 +99,7 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Res
 }
 
 /// Shrinks the reserve so that `bytes` are free, unless less than `kept_bytes` would remain.
-/// Returns a guard if it has released space.
+/// Returns a guard if it has tried to release space.
 pub(crate) fn make_space(
     disk: &dyn Disk,
     bytes: u64,

@@ -30,6 +30,7 @@ struct Contents {
     files: BTreeMap<u32, Vec<u8>>,
     fault: Option<Fault>,
     is_woken: bool,
+    is_space_claimed: bool,
     /// The data directory, in which a link is a copy of its file.
     disk: Option<Arc<dyn Disk>>,
     /// The last salt.
@@ -69,6 +70,10 @@ impl MemoryVolume {
         self.contents().fault = fault;
     }
 
+    pub fn set_space_claimed(&self, is_claimed: bool) {
+        self.contents().is_space_claimed = is_claimed;
+    }
+
     /// Returns the size of all files.
     pub fn bytes(&self) -> usize {
         self.contents().files.values().map(Vec::len).sum()
@@ -87,6 +92,10 @@ impl MemoryVolume {
 impl Host for MemoryVolume {
     fn wake(&self) {
         self.contents().is_woken = true;
+    }
+
+    fn is_space_claimed(&self) -> bool {
+        self.contents().is_space_claimed
     }
 
     fn abort(&self, damage: &Damage) -> ! {

@@ -143,7 +143,7 @@ impl ValueFiles {
         let files = Arc::clone(&self.0);
         let write = move || {
             while files.blocks.wait() {
-                // The waiting blocks must not take the space that the reserve has released.
+                // This thread can afford to wait even before the disk has refused a block.
                 match files.shared.host.is_space_claimed() {
                     true => thread::park_timeout(RETRY_PAUSE / 16),
                     false => files.write_or_pause(),
@@ -569,6 +569,10 @@ impl Files {
     fn write_block(&self) -> bool {
         let _writing = lock(&self.writing);
         let Some(segment) = self.blocks.first() else { return false };
+        // No thread retries a refused block with the space that the reserve has released.
+        if self.has_failed.load(Relaxed) && self.shared.host.is_space_claimed() {
+            return false;
+        }
         let written = segment.write_block().map(|()| self.blocks.take(0));
         match (self.has_failed.swap(written.is_err(), Relaxed), &written) {
             (false, Err(error)) => log::error!(

@@ -249,3 +249,17 @@ fn reads_keep_the_memory_bounded_while_the_disk_is_full() {
     assert_eq!(node.tier().pressure(), None);
     assert!(node.resident_bytes() <= RESIDENT_MAX);
 }
+
+#[test]
+fn a_refused_block_is_not_retried_while_the_free_space_is_claimed() {
+    let mut node = Node::empty();
+    node.volume.set_fault(Some(Fault::Full));
+    node.set(0..KEYS / 2);
+    assert!(node.files.has_failed());
+    node.volume.set_fault(None);
+    node.volume.set_space_claimed(true);
+    assert!(!node.files.write_block());
+    assert_eq!(node.files.statistics().written_bytes, 0);
+    node.volume.set_space_claimed(false);
+    assert!(node.files.write_block());
+}
