@@ -25,6 +25,11 @@ fn segments(data: &Path) -> Vec<PathBuf> {
     found
 }
 
+fn snapshots(data: &Path) -> Vec<PathBuf> {
+    let listed = snapshot::list(&FileDisk::open_read_only(data)).unwrap();
+    listed.iter().map(|info| data.join(info.name())).collect()
+}
+
 /// Flips a bit of a block, which is not the last one that holds a record.
 fn damage(path: &Path, block: usize) {
     let mut bytes = fs::read(path).unwrap();
@@ -51,12 +56,12 @@ fn flip_bit(path: &Path, at: usize) {
 }
 
 /// Takes snapshots until the log of node `id` holds no member list, as in a long-running cluster.
-fn drop_first_segment(cluster: &Cluster, id: usize) {
+fn drop_first_segment(cluster: &Cluster, id: usize, members: &[usize]) {
     let first = segments(&cluster.data(id)).remove(0);
     let (mut client, value) = (Resp::connect(cluster.address(id)), "v".repeat(1 << 19));
     until("the first segment is dropped", || {
         assert_eq!(client.ask(&["SET", "filler", &value]), ["+OK "]);
-        cluster.wait_until_applied(&[1, 2, 3]);
+        cluster.wait_until_applied(members);
         assert_eq!(client.ask(&["SAVE"]), ["+OK "]);
         (!first.exists()).then_some(())
     });
@@ -130,7 +135,7 @@ mod slow {
     fn a_log_without_a_member_list_is_repaired_with_that_of_the_snapshot() {
         let mut cluster = Cluster::start(3);
         let damaged = cluster.followers()[0];
-        drop_first_segment(&cluster, damaged);
+        drop_first_segment(&cluster, damaged, &[1, 2, 3]);
         let leader = cluster.leader();
         write_keys(&cluster, leader, 0, 10);
         assert_eq!(cluster.text(leader).ask("SET key to-be-damaged"), "OK");
@@ -154,7 +159,7 @@ mod slow {
             let mut cluster = Cluster::start(3);
             let last = cluster.leader();
             if has_snapshot {
-                drop_first_segment(&cluster, last);
+                drop_first_segment(&cluster, last, &[1, 2, 3]);
             }
             let mut client = Resp::connect(cluster.address(last));
             for id in (1..=3).filter(|id| *id != last) {
@@ -175,6 +180,32 @@ mod slow {
             assert_eq!(code, Some(1), "{has_snapshot} {damages_header}: {words}");
             assert!(words.contains("lists no other voter"), "{words}");
         }
+    }
+
+    /// The log no longer has the removals, and the older snapshot still lists the former members.
+    #[test]
+    fn a_node_whose_damaged_snapshot_lists_no_other_voter_is_not_repaired() {
+        let mut cluster = Cluster::start(3);
+        let last = cluster.leader();
+        let data = cluster.data(last);
+        write_keys(&cluster, last, 0, 10);
+        assert_eq!(Resp::connect(cluster.address(last)).ask(&["SAVE"]), ["+OK "]);
+        let older = snapshots(&data).remove(0);
+        let older_bytes = fs::read(&older).unwrap();
+        for id in (1..=3).filter(|id| *id != last) {
+            let (name, server) = (id.to_string(), cluster.address(last));
+            succeeds(kvorum().args(["member", "remove", &name, "--servers", server]));
+            cluster.kill(id);
+        }
+        drop_first_segment(&cluster, last, &[last]);
+        cluster.terminate(last);
+        for path in snapshots(&data) {
+            flip_bit(&path, fs::read(&path).unwrap().len() / 2);
+        }
+        fs::write(older, older_bytes).unwrap();
+        let (code, words) = repair(&data);
+        assert_eq!(code, Some(1), "{words}");
+        assert!(words.contains("lists no other voter"), "{words}");
     }
 
     /// One of the two nodes with an acknowledged write loses it, and the other is down. The

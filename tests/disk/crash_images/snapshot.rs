@@ -4,12 +4,14 @@
 use kvorum::core::SessionBounds;
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
+use kvorum::storage::reserve::has_pending_allocation;
 use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 use crate::support::snapshot_workload::{CLUSTER, Contents, Living, load};
+use crate::support::until;
 
 /// A way to create a snapshot.
 type Making = fn(&MemoryDisk) -> Result<SnapshotInfo, SnapshotError>;
@@ -183,6 +185,22 @@ fn the_reserve_leaves_the_space_of_an_arriving_snapshot() {
         }
     }
     assert!(has_arrived);
+}
+
+#[test]
+fn an_arriving_snapshot_claims_the_space_of_the_reserve_until_it_is_allocated() {
+    let disk = MemoryDisk::new();
+    disk.set_space(Some(4 << 20));
+    let mut work = SnapshotWork::new(disk.handle(), CLUSTER, SessionBounds::default());
+    let (term, index, total_bytes, bytes) = (Term(1), LogIndex(9), 1 << 20, vec![0; 4096].into());
+    let part =
+        SnapshotChunk { term, index, index_term: term, total_bytes, file: 1, offset: 0, bytes };
+    for job in [SnapshotJob::Reserve(8 << 20), SnapshotJob::Part(NodeId(2), part)] {
+        work.handle(job, &mut |_| {});
+    }
+    assert_eq!(disk.protected_allocations(), [total_bytes]);
+    // The count is global, so the allocation of another test may be pending for a moment.
+    until("the values may be written", || (!has_pending_allocation()).then_some(()));
 }
 
 mod slow {

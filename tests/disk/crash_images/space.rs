@@ -3,10 +3,13 @@
 use std::time::{Duration, Instant};
 
 use kvorum::core::NextSegment;
+use kvorum::disk::Disk as _;
+use kvorum::storage::reserve::{RESERVE_NAME, has_pending_allocation};
 use kvorum::wal::{self, LogBudget, ReserveUse, WalConfig, WalError, footprint};
 
 use crate::support::log_workload::{Journal, Running, config, stopped_budget};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
+use crate::support::until;
 
 const VALUE_BYTES: usize = 3000;
 
@@ -398,6 +401,23 @@ fn an_oversized_spare_stays_if_the_reserve_would_take_the_space_of_its_replaceme
     log.writer.set_budget(LogBudget { reserve, ..stopped_budget() });
     maintain_at(&mut log, Instant::now());
     assert_eq!(log.writer.open_bytes(), [96 << 10; 2]);
+}
+
+#[test]
+fn a_segment_claims_the_space_of_the_reserve_until_it_is_allocated() {
+    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+    let mut log = oversized(&disk, &mut journal);
+    disk.write_file(RESERVE_NAME, &vec![0; 1 << 20]).unwrap();
+    // Even without the oversized spare, only the reserve has space for its replacement.
+    disk.set_space(Some((1 << 20) + (96 << 10) + 8192));
+    let reserve = ReserveUse { kept_bytes: 96 << 10, may_shrink: true };
+    log.writer.set_budget(LogBudget { reserve, ..stopped_budget() });
+    maintain_at(&mut log, Instant::now());
+    let [_, spare_bytes] = log.writer.open_bytes();
+    assert!(disk.contents(RESERVE_NAME).len() < 1 << 20);
+    assert_eq!(disk.protected_allocations(), [spare_bytes]);
+    // The count is global, so the allocation of another test may be pending for a moment.
+    until("the values may be written", || (!has_pending_allocation()).then_some(()));
 }
 
 #[test]

@@ -64,6 +64,8 @@ struct State {
     unreadable: Option<String>,
     /// The number of bytes read through [`ReadFile`].
     read_bytes: u64,
+    /// The sizes that were allocated while the value files had to wait.
+    protected_allocations: Vec<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -237,6 +239,11 @@ impl MemoryDisk {
     /// How many writes did not fit.
     pub fn full_writes(&self) -> u64 {
         self.state().full_writes
+    }
+
+    /// Returns the sizes that were allocated while the value files had to wait.
+    pub fn protected_allocations(&self) -> Vec<u64> {
+        self.state().protected_allocations.clone()
     }
 
     /// Reading this file is an error from now on.
@@ -505,6 +512,12 @@ impl DiskFile for OpenFile {
         let mut state = self.disk.state();
         let length = state.files[self.file].live.len();
         state.write(self.file, length, &vec![0; usize::try_from(bytes).unwrap() - length])
+    }
+
+    fn allocate(&self, bytes: u64) {
+        if kvorum_storage::reserve::has_pending_allocation() {
+            self.disk.state().protected_allocations.push(bytes);
+        }
     }
 
     fn sync(&self) -> io::Result<()> {
