@@ -143,7 +143,8 @@ impl ValueFiles {
         let files = Arc::clone(&self.0);
         let write = move || {
             while files.blocks.wait() {
-                // This thread can afford to wait even before the disk has refused a block.
+                // Leave the space that the reserve has released to a snapshot or a segment. No
+                // client runs on this thread, so it waits even before a write has failed.
                 match files.shared.host.is_space_claimed() {
                     true => thread::park_timeout(RETRY_PAUSE / 16),
                     false => files.write_or_pause(),
@@ -179,7 +180,8 @@ impl ValueFiles {
         self.0.shared.jobs.take(choice).map(|job| job()).is_some()
     }
 
-    /// Writes a block on this thread. Returns false if there is none, or if the write fails.
+    /// Writes a block on this thread. Returns false if there is none, if the write fails, or if a
+    /// retry must wait because the free space is claimed.
     pub fn write_block(&self) -> bool {
         self.0.shared.blocking(|| self.0.write_block())
     }
@@ -569,7 +571,7 @@ impl Files {
     fn write_block(&self) -> bool {
         let _writing = lock(&self.writing);
         let Some(segment) = self.blocks.first() else { return false };
-        // No thread retries a refused block with the space that the reserve has released.
+        // A retry must not start while the space that the reserve has released is not allocated.
         if self.has_failed.load(Relaxed) && self.shared.host.is_space_claimed() {
             return false;
         }
