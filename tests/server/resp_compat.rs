@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 use redis::{Commands as _, Connection, ErrorKind, RedisResult, ServerErrorKind};
 
 use crate::support::process::Run as _;
+use crate::support::resp::Resp;
 use crate::support::{PATIENCE, until};
 
 /// A server of its own for each test, and the programs that talk to it.
@@ -272,6 +273,10 @@ fn client_reply_suppresses_replies() {
 #[test]
 fn some_settings_can_be_changed_while_the_node_runs() {
     let server = Server::start();
+    // On a busy machine, the library's handshake could be slow, which would shift the IDs below.
+    let mut raw = Resp::connect(server.server.address());
+    assert_eq!(raw.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), ["+OK "]);
+    drop(raw);
     let mut redis = server.connect("resp2");
     let length =
         |redis: &mut Connection| -> u64 { redis::cmd("SLOWLOG").arg("LEN").query(redis).unwrap() };
