@@ -8,9 +8,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kvorum_client::{Cause, Client, Identity, Login, Options, Tls};
+use kvorum_client::{Cause, Client, Connection, Identity, Login, Options, Tls};
 use kvorum_config::{Config, SecretFile};
 use kvorum_machine::polling::ask_all;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
@@ -36,8 +36,8 @@ pub(super) const USER_DEFAULT: &str = "default";
 /// Line ends after a password in a variable are ignored.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
-/// How long a server has to reject one form of a password.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest delay that a silent server causes before a login, if another server replies.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bytes that a terminal sends for these keys.
 const CTRL_C: u8 = 3;
@@ -133,9 +133,13 @@ pub(super) enum PasswordError {
 
 impl AccessFlags {
     /// Converts the flags to client library options.
-    pub(super) fn options(&self, servers: &[String]) -> Result<Options, PasswordError> {
-        let tls = self.tls();
-        Ok(Options { login: self.login(servers, tls.as_ref())?, tls, ..Options::default() })
+    pub(super) fn options(
+        &self,
+        servers: &[String],
+        timeout: Duration,
+    ) -> Result<Options, PasswordError> {
+        let anonymous = Options { tls: self.tls(), timeout, ..Options::default() };
+        Ok(Options { login: self.login(servers, &anonymous)?, ..anonymous })
     }
 
     fn tls(&self) -> Option<Tls> {
@@ -154,7 +158,11 @@ impl AccessFlags {
         (is_on || self.url.has_tls).then_some(Tls { authority, identity, server_name })
     }
 
-    fn login(&self, servers: &[String], tls: Option<&Tls>) -> Result<Option<Login>, PasswordError> {
+    fn login(
+        &self,
+        servers: &[String],
+        anonymous: &Options,
+    ) -> Result<Option<Login>, PasswordError> {
         if let Some(login) = self.login.get() {
             return Ok(login.clone());
         }
@@ -174,13 +182,13 @@ impl AccessFlags {
                 None => user.map(ask_for_password).transpose()?.map(Password::from),
             },
         };
-        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT), servers, tls));
+        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT), servers, anonymous));
         Ok(self.login.get_or_init(|| login).clone())
     }
 
     /// Passes the TLS settings and credentials to a child process in `KVORUM_*` variables.
-    pub(super) fn hand_on(&self, servers: &[String], command: &mut Command) {
-        let Options { tls, login, .. } = self.options(servers).unwrap_or_default();
+    pub(super) fn hand_on(&self, servers: &[String], timeout: Duration, command: &mut Command) {
+        let Options { tls, login, .. } = self.options(servers, timeout).unwrap_or_default();
         command.env("KVORUM_TLS", if tls.is_some() { "true" } else { "false" });
         let Tls { authority, identity, server_name } = tls.unwrap_or_default();
         let (certificate, key) = identity.map(|it| (it.certificate, it.key)).unzip();
@@ -211,12 +219,13 @@ pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> 
         identity: Some(Identity { certificate, key }),
         server_name: None,
     });
+    let anonymous = Options { tls, ..Options::default() };
     let login = match &config.password_file {
-        _ if has_own => AccessFlags::default().login(&config.join, tls.as_ref())?,
-        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT, &config.join, tls.as_ref())),
+        _ if has_own => AccessFlags::default().login(&config.join, &anonymous)?,
+        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT, &config.join, &anonymous)),
         None => None,
     };
-    Ok(Options { tls, login, ..Options::default() })
+    Ok(Options { login, ..anonymous })
 }
 
 fn password_from_environment() -> Result<Option<Password>, PasswordError> {
@@ -263,20 +272,47 @@ impl Password {
         Ok(Password { text, fallbacks: file.fallback_passwords(), lines })
     }
 
-    /// Returns the first form that none of the servers rejects. Contacts them only if there are
-    /// several forms.
-    fn login(&self, user: &str, servers: &[String], tls: Option<&Tls>) -> Login {
-        let is_accepted = |password: &&String| {
-            let (tls, login) = (tls.cloned(), Some(Login::new(user, *password)));
-            let options = Options { tls, login, timeout: TRIAL_TIMEOUT, ..Options::default() };
-            let results =
-                ask_all(servers.to_vec(), |it| Client::connect([it], options.clone()).err());
-            !results.iter().flat_map(|(_, error)| error).any(|it| *it.cause() == Cause::Denied)
-        };
-        let mut forms = [&self.text].into_iter().chain(&self.fallbacks);
-        let accepted = if self.fallbacks.is_empty() { None } else { forms.find(is_accepted) };
-        Login::new(user, accepted.unwrap_or(&self.text))
+    /// Returns the first form that the servers accept, or else the first that none rejects.
+    /// Contacts them only if there are several forms.
+    fn login(&self, user: &str, servers: &[String], anonymous: &Options) -> Login {
+        if self.fallbacks.is_empty() {
+            return Login::new(user, &self.text);
+        }
+        let servers = responsive(servers, anonymous);
+        let mut undecided = None;
+        for form in [&self.text].into_iter().chain(&self.fallbacks) {
+            let login = Login::new(user, form);
+            match try_login(&servers, &Options { login: Some(login.clone()), ..anonymous.clone() })
+            {
+                Some(true) => return login,
+                Some(false) => {}
+                None => undecided = undecided.or(Some(login)),
+            }
+        }
+        undecided.unwrap_or_else(|| Login::new(user, &self.text))
     }
+}
+
+/// Returns the servers that reply promptly, or else those that reply at all. The probe sends no
+/// password, because hashing is slow under load, and throttling delays a rejection by seconds.
+fn responsive(servers: &[String], anonymous: &Options) -> Vec<String> {
+    let probe = |timeout| {
+        let deadline = Instant::now() + timeout;
+        let replies = |it: &String| Connection::open_with(it, anonymous, deadline).is_ok();
+        let results = ask_all(servers.to_vec(), replies).into_iter();
+        Vec::from_iter(results.filter_map(|(server, has_replied)| has_replied.then_some(server)))
+    };
+    let prompt = probe(anonymous.timeout.min(PROBE_TIMEOUT));
+    if prompt.is_empty() { probe(anonymous.timeout) } else { prompt }
+}
+
+/// Returns false if a server rejects the login, and `None` if no server accepts or rejects it.
+fn try_login(servers: &[String], options: &Options) -> Option<bool> {
+    let verdicts = ask_all(servers.to_vec(), |it| match Client::connect([it], options.clone()) {
+        Ok(_) => Some(true),
+        Err(error) => (*error.cause() == Cause::Denied).then_some(false),
+    });
+    verdicts.into_iter().filter_map(|(_, verdict)| verdict).reduce(|all, next| all && next)
 }
 
 /// Reads a password from the first line of a file.

@@ -469,7 +469,8 @@ fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result
         }
         args.beside = beside;
     }
-    args.access = access.options(&args.servers).map_err(ClientError::from)?;
+    let timeout = kvorum_client::Options::default().timeout;
+    args.access = access.options(&args.servers, timeout).map_err(ClientError::from)?;
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }

@@ -293,7 +293,7 @@ impl ClientFlags {
 
     /// Like `client`, for sequential calls that share one deadline.
     pub(super) fn connect(&self) -> Result<Connected, ClientError> {
-        let deadline = self.deadline();
+        let deadline = self.deadline_after_login()?;
         Ok(Connected { client: self.client()?.one_at_a_time(), deadline })
     }
 
@@ -306,15 +306,23 @@ impl ClientFlags {
         seeds.check_clusters().map_err(|error| explain_groups(&seeds, error))
     }
 
+    fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms)
+    }
+
     /// Returns the deadline for an operation that starts now.
     pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + Duration::from_millis(self.timeout_ms)
+        Instant::now() + self.timeout()
+    }
+
+    /// Like `deadline`, but first gets the password, whose prompt or trials must not use the time.
+    pub(super) fn deadline_after_login(&self) -> Result<Instant, ClientError> {
+        self.options().map(|_| self.deadline())
     }
 
     /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, ClientError> {
-        let timeout = Duration::from_millis(self.timeout_ms);
-        Ok(Options { timeout, ..self.access.options(&self.servers)? })
+        Ok(self.access.options(&self.servers, self.timeout())?)
     }
 
     /// Connects to one server, without checking which cluster it belongs to.
@@ -330,7 +338,7 @@ impl ClientFlags {
             0 => command.env_remove(DATABASE),
             database => command.env(DATABASE, database.to_string()),
         };
-        self.access.hand_on(&self.servers, command);
+        self.access.hand_on(&self.servers, self.timeout(), command);
     }
 
     /// Requests the STATUS lines of all servers in parallel.

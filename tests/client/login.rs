@@ -94,6 +94,9 @@ fn commands_take_the_password_from_a_file_a_variable_or_a_terminal() {
     command.args(["get", "k", "--user", "default", "--servers", server.address()]);
     let mut terminal = Terminal::start(&mut command);
     terminal.expect("Password for default: ");
+    // The time at the prompt does not count toward the command's timeout of 6 seconds.
+    let prompted_at = Instant::now();
+    until("the timeout has passed", || (prompted_at.elapsed().as_millis() > 6000).then_some(()));
     terminal.press(&format!("{PASSWORD}\r"));
     assert!(!terminal.expect("NOT_FOUND").contains(PASSWORD));
     assert_eq!(terminal.end().0, Some(1));

@@ -45,6 +45,20 @@ fn a_password_that_an_earlier_release_took_from_a_file_stays_valid() {
 }
 
 #[test]
+fn a_form_of_a_password_that_the_server_is_slow_to_reject_is_not_used() {
+    let file = private_file(b"secret \n");
+    let server = Server::start(&[]);
+    let mut application = Resp::connect(server.address());
+    assert_eq!(application.ask(&["ACL", "SETUSER", "old", "on", ">secret ", "+@all"]), ["+OK "]);
+    // Each wrong password doubles the delay of the next rejection, here to 1.6 seconds.
+    for guess in ["a", "b", "c", "d"] {
+        assert!(application.ask(&["AUTH", "old", guess])[0].starts_with("-WRONGPASS"));
+    }
+    let ping = ["ping", "-u", server.address(), "--timeout-ms=60000", "--user", "old"];
+    assert_eq!(output_of(kvorum().args(ping).arg("--password-file").arg(file.path())), "PONG");
+}
+
+#[test]
 fn a_file_of_commands_runs_in_every_form() {
     let server = Server::start(&[]);
     for bytes in variants(&["DEL n", "INCR n", "INCR n 4", "GET n"]) {

@@ -66,7 +66,7 @@ pub(super) enum BackupError {
     #[error("cannot write the backup to standard output: {0}; the output is incomplete")]
     Output(io::Error),
     #[error("{0}")]
-    Clusters(ClientError),
+    Client(ClientError),
     /// The user lacks a permission: the server's message and the remedy.
     #[error("DENIED {0}")]
     Denied(String),
@@ -177,7 +177,7 @@ fn first_of_servers<T>(
     begin: impl Fn(Connection) -> Result<T, ServerError>,
 ) -> Result<T, BackupError> {
     use ErrorCode::{Busy, Denied, LeaderChanged, NoLeader, QuorumTimeout};
-    let deadline = flags.deadline();
+    let deadline = flags.deadline_after_login().map_err(BackupError::Client)?;
     loop {
         let mut failures = Vec::new();
         for server in servers {
@@ -240,7 +240,7 @@ impl Source {
 
     /// Takes a snapshot at one of the servers, unless their store has several groups.
     fn of_only_group(flags: &ClientFlags) -> Result<Option<Source>, BackupError> {
-        flags.servers_of_group().map_err(BackupError::Clusters)?;
+        flags.servers_of_group().map_err(BackupError::Client)?;
         first_of_flags(flags, |mut connection| {
             let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
             is_whole.then(|| Source::new(connection, flags)).transpose()

@@ -122,7 +122,7 @@ fn export_json(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
     if flags.from.is_some() {
         return convert(Snapshot::open(flags, None)?, options, output);
     }
-    flags.client.servers_of_group().map_err(BackupError::Clusters)?;
+    flags.client.servers_of_group().map_err(BackupError::Client)?;
     let source = backup::first_of_flags(&flags.client, |mut connection| {
         let is_whole = groups::map_of_groups(&mut connection, &flags.client)?.is_none();
         is_whole.then(|| begin(connection, options)).transpose()
