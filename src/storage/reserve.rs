@@ -9,7 +9,8 @@
 //! of an empty store. The log that it replaces does not count, because segments may be recycled.
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use kvorum_values::{FREE_SPACE, PendingAllocation};
 
 use crate::disk::Disk;
 use crate::snapshot::{self, SnapshotInfo};
@@ -26,32 +27,6 @@ const LEFT_BYTES: u64 = 64 << 10;
 
 /// The snapshot of a nearly empty store takes at most this much. It may use the last space.
 const EMPTY_BYTES: u64 = 128 << 10;
-
-/// This count is global, because the members of one process may share a file system.
-static PENDING_ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
-
-/// Exists from the release of reserved space until a snapshot or a segment has allocated it.
-#[must_use]
-pub(crate) struct PendingAllocation(());
-
-impl PendingAllocation {
-    fn begin() -> PendingAllocation {
-        PENDING_ALLOCATIONS.fetch_add(1, SeqCst);
-        PendingAllocation(())
-    }
-}
-
-impl Drop for PendingAllocation {
-    fn drop(&mut self) {
-        PENDING_ALLOCATIONS.fetch_sub(1, SeqCst);
-    }
-}
-
-/// Whether a reserve has released space that is not allocated yet.
-#[must_use]
-pub fn has_pending_allocation() -> bool {
-    PENDING_ALLOCATIONS.load(SeqCst) > 0
-}
 
 /// Returns the remainder for a snapshot of `bytes`, whose predecessors take `replaced` bytes.
 fn remainder(bytes: u64, replaced: u64) -> u64 {
@@ -104,10 +79,10 @@ pub(crate) fn make_space(
     disk: &dyn Disk,
     bytes: u64,
     kept_bytes: u64,
-) -> Option<PendingAllocation> {
+) -> Option<PendingAllocation<'static>> {
+    let pending = FREE_SPACE.begin_allocation();
     let lacking = bytes.saturating_sub(disk.free_bytes().ok()?);
     let rest = size(disk).checked_sub(lacking).filter(|rest| lacking > 0 && *rest >= kept_bytes)?;
-    let pending = PendingAllocation::begin();
     // The caller's allocation reports it if the space is still missing.
     _ = resize(disk, rest, 0);
     Some(pending)
@@ -133,16 +108,20 @@ pub(crate) fn unreserved_bytes(
 ///
 /// # Errors
 /// The available space, if it does not suffice. The reserve then stays for a smaller snapshot.
-pub(crate) fn claim(disk: &dyn Disk, bytes: u64) -> Result<Option<PendingAllocation>, u64> {
+pub(crate) fn claim(
+    disk: &dyn Disk,
+    bytes: u64,
+) -> Result<Option<PendingAllocation<'static>>, u64> {
     // If the file system does not report its space, the write is attempted.
-    let Ok(free) = disk.free_bytes() else { return Ok(None) };
-    if free / 4 > bytes.max(SMALL_BYTES) {
+    let scarce_bytes = || disk.free_bytes().ok().filter(|free| free / 4 <= bytes.max(SMALL_BYTES));
+    // Only scarce space needs the lock. A value write may use more during the wait for it.
+    let Some(pending) = scarce_bytes().map(|_| FREE_SPACE.begin_allocation()) else {
         return Ok(None);
-    }
+    };
+    let Some(free) = scarce_bytes() else { return Ok(None) };
     let size = size(disk);
     let replaced = snapshot::list(disk).iter().flatten().map(SnapshotInfo::file_bytes).sum();
     let kept = kept_bytes(bytes, free + size, replaced)?;
-    let pending = PendingAllocation::begin();
     // A full copy-on-write file system may refuse to truncate a file.
     let has_remainder = kept > 0 && resize(disk, kept, 0).is_ok();
     if !has_remainder && size > 0 {

@@ -218,6 +218,7 @@ impl SnapshotWork {
             }
             SnapshotJob::Reserve(bytes) => {
                 let claimed = self.receiver.unwritten_bytes();
+                let _free_space = kvorum_values::FREE_SPACE.share();
                 if let Err(error) = reserve::resize(&*self.disk, bytes, claimed) {
                     log::debug!("cannot allocate the reserve: {error}");
                 }

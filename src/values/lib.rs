@@ -21,6 +21,7 @@ mod links;
 mod queue;
 mod ring;
 mod segment;
+mod space_lock;
 mod volume;
 
 pub use directory::Directory;
@@ -30,4 +31,5 @@ pub use segment::{
     Extent, LoadedPage, LoadedPages, Location, Owner, PageRecord, Place, Record, Salt, WeakExtent,
     read_all,
 };
+pub use space_lock::{FREE_SPACE, PendingAllocation, SpaceLock};
 pub use volume::{ALIGNMENT, Damage, Host, SegmentFile, Volume};

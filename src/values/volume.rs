@@ -101,11 +101,6 @@ pub trait Host: Send + Sync {
         0
     }
 
-    /// Whether the free space is about to be allocated to another file, which must get it first.
-    fn is_space_claimed(&self) -> bool {
-        false
-    }
-
     /// Ends the process, because a running command needs a damaged value.
     fn abort(&self, damage: &Damage) -> !;
 }

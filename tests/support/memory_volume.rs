@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use kvorum_core::state::store::Store;
 use kvorum_core::state::store::tier::{self, Tier, Tiering};
 use kvorum_storage::disk::{AlignedBuffer, Disk};
-use kvorum_values::{ALIGNMENT, Damage, Host, SegmentFile, Sizes, ValueFiles, Volume, link_name};
+use kvorum_values::{
+    ALIGNMENT, Damage, FREE_SPACE, Host, SegmentFile, Sizes, ValueFiles, Volume, link_name,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -30,7 +32,7 @@ struct Contents {
     files: BTreeMap<u32, Vec<u8>>,
     fault: Option<Fault>,
     is_woken: bool,
-    is_space_claimed: bool,
+    unprotected_writes: usize,
     /// The data directory, in which a link is a copy of its file.
     disk: Option<Arc<dyn Disk>>,
     /// The last salt.
@@ -70,8 +72,9 @@ impl MemoryVolume {
         self.contents().fault = fault;
     }
 
-    pub fn set_space_claimed(&self, is_claimed: bool) {
-        self.contents().is_space_claimed = is_claimed;
+    /// Returns the number of writes during which another file could have claimed the free space.
+    pub fn unprotected_writes(&self) -> usize {
+        self.contents().unprotected_writes
     }
 
     /// Returns the size of all files.
@@ -92,10 +95,6 @@ impl MemoryVolume {
 impl Host for MemoryVolume {
     fn wake(&self) {
         self.contents().is_woken = true;
-    }
-
-    fn is_space_claimed(&self) -> bool {
-        self.contents().is_space_claimed
     }
 
     fn abort(&self, damage: &Damage) -> ! {
@@ -139,6 +138,7 @@ impl SegmentFile for File {
 
     fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let mut contents = self.volume.contents();
+        contents.unprotected_writes += usize::from(!FREE_SPACE.is_locked());
         if contents.fault == Some(Fault::Full) {
             return Err(io::ErrorKind::StorageFull.into());
         }

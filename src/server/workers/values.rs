@@ -58,10 +58,6 @@ impl Host for ValueHost {
         self.emergency_bytes
     }
 
-    fn is_space_claimed(&self) -> bool {
-        kvorum_storage::reserve::has_pending_allocation()
-    }
-
     fn on_read(&self, took: Duration) {
         self.read_times.add(took);
     }

@@ -15,6 +15,7 @@ use crate::segment::{
     Append, CHECKSUM_BYTES, COPIED_BYTES_MAX, Counters, Extent, LoadedPages, Location, Owner,
     PageRecord, Record, Salt, Segment, Shared, read_all,
 };
+use crate::space_lock::FREE_SPACE;
 use crate::volume::{ALIGNMENT, Damage, Host, Volume};
 
 /// The number of reader threads.
@@ -143,12 +144,7 @@ impl ValueFiles {
         let files = Arc::clone(&self.0);
         let write = move || {
             while files.blocks.wait() {
-                // Leave the space that the reserve has released to a snapshot or a segment. No
-                // client runs on this thread, so it waits even before a write has failed.
-                match files.shared.host.is_space_claimed() {
-                    true => thread::park_timeout(RETRY_PAUSE / 16),
-                    false => files.write_or_pause(),
-                }
+                files.write_or_pause();
             }
         };
         thread::Builder::new().name("kvorum-spill".into()).spawn(write).map(drop)
@@ -180,8 +176,8 @@ impl ValueFiles {
         self.0.shared.jobs.take(choice).map(|job| job()).is_some()
     }
 
-    /// Writes a block on this thread. Returns false if there is none, if the write fails, or if a
-    /// retry must wait because the free space is claimed.
+    /// Writes a block on this thread, after any [pending allocation](FREE_SPACE).
+    /// Returns false if there is no block, or if the write fails.
     pub fn write_block(&self) -> bool {
         self.0.shared.blocking(|| self.0.write_block())
     }
@@ -571,11 +567,10 @@ impl Files {
     fn write_block(&self) -> bool {
         let _writing = lock(&self.writing);
         let Some(segment) = self.blocks.first() else { return false };
-        // A retry must not start while the space that the reserve has released is not allocated.
-        if self.has_failed.load(Relaxed) && self.shared.host.is_space_claimed() {
-            return false;
-        }
-        let written = segment.write_block().map(|()| self.blocks.take(0));
+        let written = {
+            let _free_space = FREE_SPACE.share();
+            segment.write_block().map(|()| self.blocks.take(0))
+        };
         match (self.has_failed.swap(written.is_err(), Relaxed), &written) {
             (false, Err(error)) => log::error!(
                 "cannot write the value file {}: {error}; the data cannot grow until you delete \

@@ -1,6 +1,7 @@
 //! The policies and the bounds of a store with `--resident-max`.
 
 mod collections;
+mod space_lock;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -251,15 +252,13 @@ fn reads_keep_the_memory_bounded_while_the_disk_is_full() {
 }
 
 #[test]
-fn a_refused_block_is_not_retried_while_the_free_space_is_claimed() {
+fn the_free_space_cannot_be_claimed_during_the_write_of_a_block_or_its_retry() {
     let mut node = Node::empty();
     node.volume.set_fault(Some(Fault::Full));
     node.set(0..KEYS / 2);
     assert!(node.files.has_failed());
     node.volume.set_fault(None);
-    node.volume.set_space_claimed(true);
-    assert!(!node.files.write_block());
-    assert_eq!(node.files.statistics().written_bytes, 0);
-    node.volume.set_space_claimed(false);
-    assert!(node.files.write_block());
+    assert!(node.files.write_block(), "the retry");
+    assert!(node.files.write_block(), "the next block");
+    assert_eq!(node.volume.unprotected_writes(), 0);
 }

@@ -4,10 +4,10 @@
 use kvorum::core::SessionBounds;
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
-use kvorum::storage::reserve::has_pending_allocation;
 use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId, Term};
+use kvorum_values::FREE_SPACE;
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 use crate::support::snapshot_workload::{CLUSTER, Contents, Living, load};
@@ -199,8 +199,8 @@ fn an_arriving_snapshot_claims_the_space_of_the_reserve_until_it_is_allocated() 
         work.handle(job, &mut |_| {});
     }
     assert_eq!(disk.protected_allocations(), [total_bytes]);
-    // The count is global, so the allocation of another test may be pending for a moment.
-    until("the values may be written", || (!has_pending_allocation()).then_some(()));
+    // The lock is global, so the allocation of another test may be pending for a moment.
+    until("the values may be written", || (!FREE_SPACE.is_claimed()).then_some(()));
 }
 
 mod slow {

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use kvorum::core::NextSegment;
 use kvorum::disk::Disk as _;
-use kvorum::storage::reserve::{RESERVE_NAME, has_pending_allocation};
+use kvorum::storage::reserve::RESERVE_NAME;
 use kvorum::wal::{self, LogBudget, ReserveUse, WalConfig, WalError, footprint};
+use kvorum_values::FREE_SPACE;
 
 use crate::support::log_workload::{Journal, Running, config, stopped_budget};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
@@ -416,8 +417,8 @@ fn a_segment_claims_the_space_of_the_reserve_until_it_is_allocated() {
     let [_, spare_bytes] = log.writer.open_bytes();
     assert!(disk.contents(RESERVE_NAME).len() < 1 << 20);
     assert_eq!(disk.protected_allocations(), [spare_bytes]);
-    // The count is global, so the allocation of another test may be pending for a moment.
-    until("the values may be written", || (!has_pending_allocation()).then_some(()));
+    // The lock is global, so the allocation of another test may be pending for a moment.
+    until("the values may be written", || (!FREE_SPACE.is_claimed()).then_some(()));
 }
 
 #[test]

@@ -515,7 +515,7 @@ impl DiskFile for OpenFile {
     }
 
     fn allocate(&self, bytes: u64) {
-        if kvorum_storage::reserve::has_pending_allocation() {
+        if kvorum_values::FREE_SPACE.is_claimed() {
             self.disk.state().protected_allocations.push(bytes);
         }
     }
