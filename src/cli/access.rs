@@ -10,7 +10,8 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Cause, Client, Connection, Identity, Login, Options, Tls};
+use kvorum_client::greeting::Home;
+use kvorum_client::{Connection, Identity, Login, Options, Tls};
 use kvorum_config::{Config, SecretFile};
 use kvorum_machine::polling::ask_all;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
@@ -308,10 +309,14 @@ fn responsive(servers: &[String], anonymous: &Options) -> Vec<String> {
 
 /// Returns false if a server rejects the login, and `None` if no server accepts or rejects it.
 fn try_login(servers: &[String], options: &Options) -> Option<bool> {
-    let verdicts = ask_all(servers.to_vec(), |it| match Client::connect([it], options.clone()) {
-        Ok(_) => Some(true),
-        Err(error) => (*error.cause() == Cause::Denied).then_some(false),
-    });
+    let (home, deadline) = (Home::new(options).ok()?, Instant::now() + options.timeout);
+    // A pooled client limits the handshake to a second, which hashing or throttling can exceed.
+    let verdict =
+        |server: &String| match Connection::open_at_home(server, &home.anywhere(), deadline) {
+            Ok(_) => Some(true),
+            Err(failure) => failure.refused_login().map(|_| false),
+        };
+    let verdicts = ask_all(servers.to_vec(), verdict);
     verdicts.into_iter().filter_map(|(_, verdict)| verdict).reduce(|all, next| all && next)
 }
 

@@ -108,7 +108,8 @@ impl Home {
     }
 
     /// Returns a copy that accepts any server, even one that has not joined a cluster.
-    pub(crate) fn anywhere(&self) -> Home {
+    #[must_use]
+    pub fn anywhere(&self) -> Home {
         Home { begun: None, ..self.elsewhere() }
     }
 
