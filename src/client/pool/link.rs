@@ -16,6 +16,7 @@ use super::waiting::{Delivered, Ended, Waiting, Wanted};
 use crate::failure::Failure;
 use crate::greeting::Home;
 use crate::input::Input;
+use crate::options::{SEND_BUFFER_BYTES_MAX, TIMEOUT_PER_BYTE};
 use crate::reply::Reply;
 use crate::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
 
@@ -28,9 +29,6 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout of a ping after `ACL SETUSER`. The server reads no request while it hashes the
 /// passwords, and a retry would restart the hashing.
 const HASHING_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Extends both timeouts for each byte in transit. This sets the slowest link that counts as alive.
-const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// A PING may be late by this much, if that saves a system call for each answer.
 const PING_SLACK: Duration = Duration::from_millis(20);
@@ -71,7 +69,8 @@ struct State {
     receiver: Option<Box<Receiver>>,
     /// When the server last responded, or began to owe a reply.
     received_at: Instant,
-    sent_at_last_receive: u64,
+    /// The part of `sent` that counts as no longer in transit.
+    drained: u64,
     pinged_at: Option<Instant>,
     /// No PING times out before this time.
     hashing_until: Instant,
@@ -395,7 +394,7 @@ impl State {
             is_full: false,
             receiver: Some(Box::new(receiver)),
             received_at: now,
-            sent_at_last_receive: 0,
+            drained: 0,
             pinged_at: None,
             hashing_until: now,
             used_at: now,
@@ -463,19 +462,21 @@ impl State {
     /// Records that the server is alive.
     fn mark_alive(&mut self, now: Instant) {
         self.received_at = now;
-        self.sent_at_last_receive = self.sent;
+        self.drained = self.sent;
         self.pinged_at = None;
     }
 
     /// Records that the socket is writable again, which proves that the server is reading.
     fn has_capacity(&mut self, now: Instant) {
+        let buffered = (self.sent - self.drained).min(SEND_BUFFER_BYTES_MAX.into());
         self.is_full = false;
         self.mark_alive(now);
+        self.drained -= buffered;
     }
 
     /// Returns the deadline for the server's next response.
     fn sign_due(&self) -> Instant {
-        let on_the_way = self.sent - self.sent_at_last_receive;
+        let on_the_way = self.sent - self.drained;
         // Saturates at more than an hour.
         let more = TIMEOUT_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
         match self.pinged_at {
@@ -539,6 +540,17 @@ mod tests {
         state.end_sending(batch, rest);
         assert!(state.end(id).may_have_arrived);
         assert_eq!(state.sent, state.queued);
+    }
+
+    #[test]
+    fn the_send_buffer_of_a_socket_that_is_writable_again_is_still_in_transit() {
+        let now = Instant::now();
+        let mut state = State::new(Receiver::default(), now);
+        for (sent, in_transit) in [(1 << 20, 1 << 20), (100 << 20, SEND_BUFFER_BYTES_MAX)] {
+            state.sent = sent;
+            state.has_capacity(now);
+            assert_eq!(state.sign_due(), now + PING_AFTER + TIMEOUT_PER_BYTE * in_transit);
+        }
     }
 
     /// A sender that finds the connection broken wakes the callers whose replies have arrived.

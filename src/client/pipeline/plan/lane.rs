@@ -7,16 +7,13 @@ use kvorum_protocol::binary::CONNECTION_ID;
 
 use super::Taken;
 use super::slots::SlotIndex;
+use crate::options::{SEND_BUFFER_BYTES_MAX, TIMEOUT_PER_BYTE};
 
 /// A server that owes a reply and is silent for this long is sent a PING.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// The connection counts as broken if the PING is unanswered for this long.
 const PONG_MAX: Duration = Duration::from_millis(500);
-
-/// Extends both timeouts for each byte sent since the server last responded, because the PING
-/// queues behind those bytes.
-const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +43,7 @@ pub(super) struct Lane {
     received_at: Option<Instant>,
     /// When the pending PING was sent.
     pinged_at: Option<Instant>,
-    /// Bytes sent since `received_at`.
+    /// The bytes that the server may not have read yet.
     on_the_way: usize,
     /// A request was abandoned that the server may still read.
     has_forgotten: bool,
@@ -171,7 +168,9 @@ impl Lane {
     #[inline]
     pub(super) fn taken(&mut self, taken: Taken, now: Instant) {
         if taken.was_full && taken.bytes > 0 {
+            let buffered = self.on_the_way.min(SEND_BUFFER_BYTES_MAX as usize);
             self.mark_alive(now);
+            self.on_the_way = buffered;
         }
         self.on_the_way += taken.bytes;
     }
@@ -276,7 +275,12 @@ mod tests {
         lane.taken(Taken { bytes: 0, was_full: true }, too_long);
         assert_eq!(lane.silence(too_long), Some(Silence::TooLong), "nothing was taken");
         lane.taken(Taken { bytes: 500_000, was_full: true }, too_long);
-        let long = too_long + SILENCE_MAX + Duration::from_millis(500);
-        assert_eq!(lane.silence(too_long), Some(Silence::Short(long)));
+        let long = too_long + SILENCE_MAX + Duration::from_millis(1500);
+        assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the buffer is not empty");
+        for bytes in [100 << 20, 1] {
+            lane.taken(Taken { bytes, was_full: true }, too_long);
+        }
+        let long = too_long + SILENCE_MAX + TIMEOUT_PER_BYTE * (SEND_BUFFER_BYTES_MAX + 1);
+        assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the count is capped");
     }
 }
