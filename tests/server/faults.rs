@@ -454,7 +454,9 @@ mod slow {
         }
         let disk = SmallDisk::new(128);
         let data = disk.path().join("data");
-        let mut server = Server::start_in(&data, &["--value-bytes-max", "1000"]);
+        // On a slow disk, the command's segment takes longer than the default timeout.
+        let flags = ["--value-bytes-max=1000", "--quorum-timeout-ms=60000"];
+        let mut server = Server::start_in(&data, &flags);
         let mut client = Resp::connect(server.address());
         until("the next segment is made", || {
             data.join("segment-0000000000000002.log").metadata().ok()
@@ -471,7 +473,12 @@ mod slow {
         assert_eq!(client.ask(&["SET", "small", "v"]), ["+OK "]);
         assert_eq!(client.ask(&["DBSIZE"]), [":1 "]);
         drop(ballast);
-        until("space is found again", || (client.ask(&mset) == ["+OK "]).then_some(()));
+        until("space is found again", || {
+            let reply = client.ask(&mset).concat();
+            let keys = if reply == "+OK " { ":500001 " } else { ":1 " };
+            assert_eq!(client.ask(&["DBSIZE"]), [keys], "after {reply}");
+            (reply == "+OK ").then_some(())
+        });
         server.kill();
         server.start_again();
         assert_eq!(Resp::connect(server.address()).ask(&["DBSIZE"]), [":500001 "]);
