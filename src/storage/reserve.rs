@@ -113,7 +113,7 @@ pub(crate) fn claim(
     bytes: u64,
 ) -> Result<Option<PendingAllocation<'static>>, u64> {
     // If the file system does not report its space, the write is attempted.
-    let scarce_bytes = || disk.free_bytes().ok().filter(|free| free / 4 <= bytes.max(SMALL_BYTES));
+    let scarce_bytes = || disk.free_bytes().ok().filter(|free| is_scarce(*free, bytes));
     // Only scarce space needs the lock. A value write may use more during the wait for it.
     let Some(pending) = scarce_bytes().map(|_| FREE_SPACE.begin_allocation()) else {
         return Ok(None);
@@ -129,6 +129,19 @@ pub(crate) fn claim(
         _ = disk.remove(RESERVE_NAME);
     }
     Ok(Some(pending))
+}
+
+/// Returns a guard if the reserve is smaller than `bytes` and space is scarce. The caller then
+/// deletes a file and resizes the reserve.
+pub(crate) fn begin_refill(disk: &dyn Disk, bytes: u64) -> Option<PendingAllocation<'static>> {
+    let lacking = bytes.saturating_sub(size(disk));
+    (lacking > 0 && is_scarce(disk.free_bytes().ok()?, lacking))
+        .then(|| FREE_SPACE.begin_allocation())
+}
+
+/// Whether other writers could soon leave less than `needed` of the `free` bytes.
+fn is_scarce(free: u64, needed: u64) -> bool {
+    free / 4 <= needed.max(SMALL_BYTES)
 }
 
 /// Returns how much of `space` stays reserved during a snapshot of `bytes`.

@@ -114,6 +114,8 @@ pub struct SnapshotWork {
     has_links: bool,
     /// Whether the last attempt to save the hash secret has failed.
     lacks_secret: bool,
+    /// The target size of the reserve.
+    reserve_bytes: u64,
 }
 
 impl SnapshotWork {
@@ -131,6 +133,7 @@ impl SnapshotWork {
             throttle: Arc::default(),
             has_links,
             lacks_secret: false,
+            reserve_bytes: 0,
         }
     }
 
@@ -154,7 +157,33 @@ impl SnapshotWork {
             log::warn!("cannot remove a damaged snapshot: {error}");
         }
         if frees_links && self.has_links {
-            self.remove_unused_links();
+            self.delete_file(|_| self.remove_unused_links());
+        }
+    }
+
+    /// Runs `delete`, and refills a reserve that is too small before waiting values take the space.
+    fn delete_file(&self, delete: impl FnOnce(&Throttle)) {
+        // A snapshot in progress may still need the reserve's space.
+        let target = if self.writer.is_none() { self.reserve_bytes } else { 0 };
+        match reserve::begin_refill(&*self.disk, target) {
+            Some(_pending) => {
+                delete(&Throttle::default());
+                self.resize_reserve();
+            }
+            None => delete(&self.throttle),
+        }
+    }
+
+    fn discard_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            self.delete_file(|_| drop(writer));
+        }
+    }
+
+    fn resize_reserve(&self) {
+        let claimed = self.receiver.unwritten_bytes();
+        if let Err(error) = reserve::resize(&*self.disk, self.reserve_bytes, claimed) {
+            log::debug!("cannot allocate the reserve: {error}");
         }
     }
 
@@ -180,14 +209,20 @@ impl SnapshotWork {
                 self.write(send, |writer| writer.cold_items(items));
             }
             SnapshotJob::Finish => {
-                if let Some((index, writer)) = self.writer.take() {
-                    let failed = |error| SnapshotDone::Failed { index, error };
-                    send(writer.finish().map_or_else(failed, SnapshotDone::Written));
+                let Some((index, mut writer)) = self.writer.take() else { return };
+                match writer.complete() {
+                    Ok(info) => send(SnapshotDone::Written(info)),
+                    Err(error) => {
+                        self.delete_file(|_| drop(writer));
+                        send(SnapshotDone::Failed { index, error });
+                    }
                 }
             }
-            SnapshotJob::Abort => self.writer = None,
+            SnapshotJob::Abort => self.discard_writer(),
             SnapshotJob::Part(from, part) => {
                 if let Err(error) = self.keep(from, &part, send) {
+                    // The receiver has just deleted its file.
+                    self.delete_file(|_| {});
                     send(SnapshotDone::Lost { from, error });
                 }
             }
@@ -209,19 +244,15 @@ impl SnapshotWork {
                 );
                 send(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
             }
-            SnapshotJob::Remove(snapshot) => {
-                if let Err(error) =
-                    snapshot::remove_gradually(&*self.disk, &snapshot, &self.throttle)
-                {
+            SnapshotJob::Remove(snapshot) => self.delete_file(|throttle| {
+                if let Err(error) = snapshot::remove_gradually(&*self.disk, &snapshot, throttle) {
                     log::warn!("{error}");
                 }
-            }
+            }),
             SnapshotJob::Reserve(bytes) => {
-                let claimed = self.receiver.unwritten_bytes();
+                self.reserve_bytes = bytes;
                 let _free_space = kvorum_values::FREE_SPACE.share();
-                if let Err(error) = reserve::resize(&*self.disk, bytes, claimed) {
-                    log::debug!("cannot allocate the reserve: {error}");
-                }
+                self.resize_reserve();
             }
             SnapshotJob::Drop(surplus) => drop(surplus),
         }
@@ -251,17 +282,20 @@ impl SnapshotWork {
                 "cannot save the hash secret, so SCAN cursors may not survive a restart: {error}"
             );
         }
-        let mut writer = SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)
-            .map_err(|error| SnapshotDone::Failed { index, error })?;
+        let fail = |error| {
+            if pending.is_some() {
+                self.resize_reserve();
+            }
+            SnapshotDone::Failed { index, error }
+        };
+        let mut writer =
+            SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head).map_err(fail)?;
         if is_incremental {
             // An older release would ignore the snapshot.
             wal::guard(&*self.disk, head.metadata.version).map_err(|error| {
                 let (path, source) =
                     (self.disk.path(""), io::Error::other(error.finding().to_string()));
-                SnapshotDone::Failed {
-                    index,
-                    error: SnapshotError::Io { action: "write", path, source },
-                }
+                fail(SnapshotError::Io { action: "write", path, source })
             })?;
             writer = writer.incremental();
             self.has_links = true;
@@ -289,7 +323,7 @@ impl SnapshotWork {
             && let Err(error) = write(writer)
         {
             let index = *index;
-            self.writer = None;
+            self.discard_writer();
             send(SnapshotDone::Failed { index, error });
         }
         send(SnapshotDone::Took { offset: self.writer.as_ref().map_or(0, |it| it.1.offset()) });

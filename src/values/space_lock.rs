@@ -1,8 +1,9 @@
 //! Keeps the value files from taking the space that the reserve file releases.
 //!
 //! A job that takes reserved space for a snapshot or a log segment holds the write lock until its
-//! file is allocated. It must wait for nothing but the disk meanwhile. Value writes and the
-//! periodic resize of the reserve hold the read lock.
+//! file is allocated. A job that returns such space holds it until the reserve is refilled. Both
+//! must wait for nothing but the disk meanwhile. Value writes and the periodic resize of the
+//! reserve hold the read lock.
 
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
@@ -18,7 +19,7 @@ pub struct SpaceLock {
     lock: RwLock<()>,
 }
 
-/// Exists from the release of reserved space until a snapshot or a segment has allocated it.
+/// Exists from the release of space until a snapshot, a segment or the reserve has allocated it.
 pub type PendingAllocation<'a> = RwLockWriteGuard<'a, ()>;
 
 impl SpaceLock {
@@ -34,13 +35,13 @@ impl SpaceLock {
         self.lock.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether an allocation is pending, or waits for the lock.
+    /// Whether an allocation is pending, or waits for the lock. Mock disks check this.
     #[must_use]
     pub fn is_claimed(&self) -> bool {
         matches!(self.lock.try_read(), Err(TryLockError::WouldBlock))
     }
 
-    /// Whether a new allocation would have to wait.
+    /// Whether a new allocation would have to wait. Mock disks check this.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         matches!(self.lock.try_write(), Err(TryLockError::WouldBlock))

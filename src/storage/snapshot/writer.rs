@@ -162,6 +162,11 @@ impl SnapshotWriter {
     /// # Errors
     /// An I/O operation failed.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
+        self.complete()
+    }
+
+    /// Like [`finish`](Self::finish), but a failed snapshot keeps its space until it is dropped.
+    pub(crate) fn complete(&mut self) -> Result<SnapshotInfo, SnapshotError> {
         for chunk in [Self::sessions_mut, Self::items_mut, Self::linked_mut] {
             self.close(chunk)?;
         }
@@ -181,7 +186,7 @@ impl SnapshotWriter {
         chunk.append(&totals.encode(), 0);
         let Some(linker) = linker else {
             self.write(&mut chunk)?;
-            return self.file.publish(self.index);
+            return self.file.publish_as(self.index, &snapshot_name(self.index));
         };
         chunk.append(&links_at.to_le_bytes(), 0);
         self.write(&mut chunk)?;
@@ -365,11 +370,11 @@ impl TemporaryFile {
     }
 
     /// Syncs the file and durably renames it to the snapshot name for `index`.
-    pub fn publish(self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
+    pub fn publish(mut self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
         self.publish_as(index, &snapshot_name(index))
     }
 
-    fn publish_as(mut self, index: LogIndex, name: &str) -> Result<SnapshotInfo, SnapshotError> {
+    fn publish_as(&mut self, index: LogIndex, name: &str) -> Result<SnapshotInfo, SnapshotError> {
         if self.allocated > self.offset {
             // The file is complete even if it keeps these blocks.
             _ = self.file.truncate(self.offset);

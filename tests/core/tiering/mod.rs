@@ -5,16 +5,18 @@ mod space_lock;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::{fs, thread};
 
 use kvorum::core::state::store::ColdItems;
 use kvorum::core::state::store::tier::{self, Pressure, STEP_BYTES, Tier, Waiter};
 use kvorum_protocol::{Op, Read, Request, cluster_version};
-use kvorum_values::{Sizes, ValueFiles};
+use kvorum_values::{FREE_SPACE, Sizes, ValueFiles};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::memory_volume::{Fault, MemoryVolume, spill};
 use crate::support::replica::Replica;
+use crate::support::until;
 
 const RESIDENT_MAX: usize = 2 << 20;
 const SIZES: Sizes = Sizes { block_bytes: 128 << 10, segment_bytes_min: 512 << 10 };
@@ -249,6 +251,36 @@ fn reads_keep_the_memory_bounded_while_the_disk_is_full() {
     node.settle();
     assert_eq!(node.tier().pressure(), None);
     assert!(node.resident_bytes() <= RESIDENT_MAX);
+}
+
+#[test]
+fn a_refused_block_is_not_retried_while_the_free_space_is_claimed() {
+    let mut node = Node::empty();
+    node.volume.set_fault(Some(Fault::Full));
+    node.set(0..KEYS / 2);
+    assert!(node.files.has_failed());
+    node.volume.set_fault(None);
+    let files = &node.files;
+    thread::scope(|scope| {
+        let pending = FREE_SPACE.begin_allocation();
+        let retry = thread::Builder::new().name(RETRY_THREAD.into());
+        let retry = retry.spawn_scoped(scope, || files.write_block()).unwrap();
+        until("the retry waits or ends", || {
+            (retry.is_finished() || is_blocked(RETRY_THREAD)).then_some(())
+        });
+        assert_eq!(files.statistics().written_bytes, 0);
+        drop(pending);
+        assert!(retry.join().unwrap());
+    });
+}
+
+const RETRY_THREAD: &str = "block-retry";
+
+/// Whether the thread of this name is waiting in the kernel.
+fn is_blocked(name: &str) -> bool {
+    let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+    let mut states = threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
+    states.any(|stat| stat.contains(&format!("({name}) S ")))
 }
 
 #[test]

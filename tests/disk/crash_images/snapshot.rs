@@ -2,6 +2,7 @@
 //! full disk.
 
 use kvorum::core::SessionBounds;
+use kvorum::core::state::store::HashSecret;
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
 use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
@@ -201,6 +202,41 @@ fn an_arriving_snapshot_claims_the_space_of_the_reserve_until_it_is_allocated() 
     assert_eq!(disk.protected_allocations(), [total_bytes]);
     // The lock is global, so the allocation of another test may be pending for a moment.
     until("the values may be written", || (!FREE_SPACE.is_claimed()).then_some(()));
+}
+
+#[test]
+fn the_reserve_gets_the_space_of_a_removed_snapshot_before_any_value() {
+    let disk = MemoryDisk::new();
+    let old = Living::new(2000, 200).write_snapshot(disk.handle(), 4096).unwrap();
+    disk.set_space(Some(4 << 20));
+    let mut work = SnapshotWork::new(disk.handle(), CLUSTER, SessionBounds::default());
+    work.handle(SnapshotJob::Reserve(8 << 20), &mut |_| {});
+    let (free, reserved) = (disk.free_bytes().unwrap(), disk.contents("reserve").len() as u64);
+    work.handle(SnapshotJob::Remove(old.clone()), &mut |_| {});
+    assert!(disk.contents("reserve").len() as u64 >= reserved + old.bytes);
+    assert_eq!(disk.free_bytes().unwrap(), free);
+    assert_eq!(disk.protected_removals(), [old.name()]);
+}
+
+#[test]
+fn the_reserve_gets_the_space_of_an_unfinished_snapshot_before_any_value() {
+    for end in [SnapshotJob::Abort, SnapshotJob::Finish] {
+        let disk = MemoryDisk::new();
+        disk.set_space(Some(4 << 20));
+        let mut work = SnapshotWork::new(disk.handle(), CLUSTER, SessionBounds::default());
+        work.handle(SnapshotJob::Reserve(8 << 20), &mut |_| {});
+        let reserved = disk.contents("reserve").len();
+        let (head, secret) = (Box::new(newer().head()), HashSecret(1));
+        let begin = SnapshotJob::Begin { head, bytes: 1 << 20, secret, is_incremental: false };
+        work.handle(begin, &mut |_| {});
+        assert!(disk.contents("reserve").len() < reserved);
+        if matches!(end, SnapshotJob::Finish) {
+            disk.fail_next(Operation::Write, 0, Failure::Full);
+        }
+        work.handle(end, &mut |done| assert!(matches!(done, SnapshotDone::Failed { .. })));
+        assert_eq!(disk.protected_removals().last().unwrap(), "snapshot.tmp");
+        assert!(disk.contents("reserve").len() + (8 << 10) >= reserved);
+    }
 }
 
 mod slow {

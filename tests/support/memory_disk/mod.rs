@@ -66,6 +66,8 @@ struct State {
     read_bytes: u64,
     /// The sizes that were allocated while the value files had to wait.
     protected_allocations: Vec<u64>,
+    /// The files that were removed while the value files had to wait.
+    protected_removals: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -244,6 +246,11 @@ impl MemoryDisk {
     /// Returns the sizes that were allocated while the value files had to wait.
     pub fn protected_allocations(&self) -> Vec<u64> {
         self.state().protected_allocations.clone()
+    }
+
+    /// Returns the files that were removed while the value files had to wait.
+    pub fn protected_removals(&self) -> Vec<String> {
+        self.state().protected_removals.clone()
     }
 
     /// Reading this file is an error from now on.
@@ -467,6 +474,9 @@ impl Disk for MemoryDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
         state.file(name)?;
+        if kvorum_values::FREE_SPACE.is_claimed() {
+            state.protected_removals.push(name.to_owned());
+        }
         let outcome = state.begin(Operation::Name)?;
         if outcome.is_none() || state.crashed {
             state.change_name(NameChange::Remove(name.to_owned()));
