@@ -8,12 +8,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
 
-use kvorum_client::greeting::Home;
-use kvorum_client::{Connection, Identity, Login, Options, Tls};
+use kvorum_client::{Identity, Login, Options, Tls};
 use kvorum_config::{Config, SecretFile};
-use kvorum_machine::polling::ask_all;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -36,9 +33,6 @@ pub(super) const USER_DEFAULT: &str = "default";
 
 /// Line ends after a password in a variable are ignored.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
-
-/// The longest delay that a silent server causes before a login, if another server replies.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bytes that a terminal sends for these keys.
 const CTRL_C: u8 = 3;
@@ -134,13 +128,8 @@ pub(super) enum PasswordError {
 
 impl AccessFlags {
     /// Converts the flags to client library options.
-    pub(super) fn options(
-        &self,
-        servers: &[String],
-        timeout: Duration,
-    ) -> Result<Options, PasswordError> {
-        let anonymous = Options { tls: self.tls(), timeout, ..Options::default() };
-        Ok(Options { login: self.login(servers, &anonymous)?, ..anonymous })
+    pub(super) fn options(&self) -> Result<Options, PasswordError> {
+        Ok(Options { tls: self.tls(), login: self.login()?, ..Options::default() })
     }
 
     fn tls(&self) -> Option<Tls> {
@@ -159,11 +148,7 @@ impl AccessFlags {
         (is_on || self.url.has_tls).then_some(Tls { authority, identity, server_name })
     }
 
-    fn login(
-        &self,
-        servers: &[String],
-        anonymous: &Options,
-    ) -> Result<Option<Login>, PasswordError> {
+    fn login(&self) -> Result<Option<Login>, PasswordError> {
         if let Some(login) = self.login.get() {
             return Ok(login.clone());
         }
@@ -183,13 +168,13 @@ impl AccessFlags {
                 None => user.map(ask_for_password).transpose()?.map(Password::from),
             },
         };
-        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT), servers, anonymous));
+        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT)));
         Ok(self.login.get_or_init(|| login).clone())
     }
 
     /// Passes the TLS settings and credentials to a child process in `KVORUM_*` variables.
-    pub(super) fn hand_on(&self, servers: &[String], timeout: Duration, command: &mut Command) {
-        let Options { tls, login, .. } = self.options(servers, timeout).unwrap_or_default();
+    pub(super) fn hand_on(&self, command: &mut Command) {
+        let Options { tls, login, .. } = self.options().unwrap_or_default();
         command.env("KVORUM_TLS", if tls.is_some() { "true" } else { "false" });
         let Tls { authority, identity, server_name } = tls.unwrap_or_default();
         let (certificate, key) = identity.map(|it| (it.certificate, it.key)).unzip();
@@ -220,13 +205,12 @@ pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> 
         identity: Some(Identity { certificate, key }),
         server_name: None,
     });
-    let anonymous = Options { tls, ..Options::default() };
     let login = match &config.password_file {
-        _ if has_own => AccessFlags::default().login(&config.join, &anonymous)?,
-        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT, &config.join, &anonymous)),
+        _ if has_own => AccessFlags::default().login()?,
+        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT)),
         None => None,
     };
-    Ok(Options { login, ..anonymous })
+    Ok(Options { tls, login, ..Options::default() })
 }
 
 fn password_from_environment() -> Result<Option<Password>, PasswordError> {
@@ -273,51 +257,9 @@ impl Password {
         Ok(Password { text, fallbacks: file.fallback_passwords(), lines })
     }
 
-    /// Returns the first form that the servers accept, or else the first that none rejects.
-    /// Contacts them only if there are several forms.
-    fn login(&self, user: &str, servers: &[String], anonymous: &Options) -> Login {
-        if self.fallbacks.is_empty() {
-            return Login::new(user, &self.text);
-        }
-        let servers = responsive(servers, anonymous);
-        let mut undecided = None;
-        for form in [&self.text].into_iter().chain(&self.fallbacks) {
-            let login = Login::new(user, form);
-            match try_login(&servers, &Options { login: Some(login.clone()), ..anonymous.clone() })
-            {
-                Some(true) => return login,
-                Some(false) => {}
-                None => undecided = undecided.or(Some(login)),
-            }
-        }
-        undecided.unwrap_or_else(|| Login::new(user, &self.text))
+    fn login(self, user: &str) -> Login {
+        Login::new(user, self.text).with_fallbacks(self.fallbacks)
     }
-}
-
-/// Returns the servers that reply promptly, or else those that reply at all. The probe sends no
-/// password, because hashing is slow under load, and throttling delays a rejection by seconds.
-fn responsive(servers: &[String], anonymous: &Options) -> Vec<String> {
-    let probe = |timeout| {
-        let deadline = Instant::now() + timeout;
-        let replies = |it: &String| Connection::open_with(it, anonymous, deadline).is_ok();
-        let results = ask_all(servers.to_vec(), replies).into_iter();
-        Vec::from_iter(results.filter_map(|(server, has_replied)| has_replied.then_some(server)))
-    };
-    let prompt = probe(anonymous.timeout.min(PROBE_TIMEOUT));
-    if prompt.is_empty() { probe(anonymous.timeout) } else { prompt }
-}
-
-/// Returns false if a server rejects the login, and `None` if no server accepts or rejects it.
-fn try_login(servers: &[String], options: &Options) -> Option<bool> {
-    let (home, deadline) = (Home::new(options).ok()?, Instant::now() + options.timeout);
-    // A pooled client limits the handshake to a second, which hashing or throttling can exceed.
-    let verdict =
-        |server: &String| match Connection::open_at_home(server, &home.anywhere(), deadline) {
-            Ok(_) => Some(true),
-            Err(failure) => failure.refused_login().map(|_| false),
-        };
-    let verdicts = ask_all(servers.to_vec(), verdict);
-    verdicts.into_iter().filter_map(|(_, verdict)| verdict).reduce(|all, next| all && next)
 }
 
 /// Reads a password from the first line of a file.

@@ -469,8 +469,8 @@ fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result
         }
         args.beside = beside;
     }
-    let timeout = kvorum_client::Options::default().timeout;
-    args.access = access.options(&args.servers, timeout).map_err(ClientError::from)?;
+    args.access = access.options().map_err(ClientError::from)?;
+    servers::select_password(&args.servers, &args.access);
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }

@@ -42,16 +42,27 @@ pub struct Tls {
 ///
 /// If a server rejects them, the call fails immediately with [`Denied`](crate::Cause::Denied), and
 /// the client does not try them on that server again for ten seconds.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Login {
     user: String,
-    password: String,
+    /// The password, followed by its fallbacks.
+    passwords: Vec<String>,
+    /// The index of the password that a server has accepted. Clones share it.
+    accepted: Arc<Mutex<Option<usize>>>,
 }
 
 impl Login {
     /// Creates credentials from a user name and a password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Login {
-        Login { user: user.into(), password: password.into() }
+        Login { user: user.into(), passwords: vec![password.into()], accepted: Arc::default() }
+    }
+
+    /// Adds the passwords that a blocking connect tries in order if a server rejects the first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fallbacks(mut self, passwords: Vec<String>) -> Login {
+        self.passwords.extend(passwords);
+        Login { accepted: Arc::default(), ..self }
     }
 
     /// Returns the user name.
@@ -60,11 +71,49 @@ impl Login {
         &self.user
     }
 
+    /// Returns the password, or the fallback that a server has accepted instead.
     #[doc(hidden)]
     pub fn password(&self) -> &str {
-        &self.password
+        &self.passwords[lock(&self.accepted).unwrap_or(0)]
+    }
+
+    /// Whether there are fallbacks, and no server has accepted a password yet.
+    #[doc(hidden)]
+    pub fn is_undecided(&self) -> bool {
+        self.passwords.len() > 1 && lock(&self.accepted).is_none()
+    }
+
+    /// Calls `connect` with the current password, and with another after each rejection.
+    pub(crate) fn try_passwords<T>(
+        &self,
+        connect: impl Fn(&str) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let first = lock(&self.accepted).unwrap_or(0);
+        let mut result = connect(&self.passwords[first]);
+        if result.is_ok() {
+            // A fallback that another server has needed meanwhile takes precedence.
+            lock(&self.accepted).get_or_insert(first);
+        }
+        for index in (0..self.passwords.len()).filter(|index| *index != first) {
+            if !result.as_ref().is_err_and(Failure::is_of_login) {
+                break;
+            }
+            result = connect(&self.passwords[index]);
+            if result.is_ok() {
+                *lock(&self.accepted) = Some(index);
+            }
+        }
+        result
     }
 }
+
+impl PartialEq for Login {
+    fn eq(&self, other: &Login) -> bool {
+        (&self.user, &self.passwords) == (&other.user, &other.passwords)
+    }
+}
+
+impl Eq for Login {}
 
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -121,9 +170,11 @@ impl Access {
         refusals.get(address).map_or(Ok(()), |(_, failure)| Err(failure.clone()))
     }
 
-    /// Records that the server rejected the login.
+    /// Records the failure if the server rejected the login.
     pub(crate) fn refused(&self, address: &str, failure: &Failure) {
-        lock(&self.refusals).insert(address.to_owned(), (Instant::now(), failure.clone()));
+        if failure.is_of_login() {
+            lock(&self.refusals).insert(address.to_owned(), (Instant::now(), failure.clone()));
+        }
     }
 
     /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off, and for a
@@ -180,6 +231,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
+    use kvorum_protocol::ErrorCode;
+
     use super::*;
     use crate::Options;
 
@@ -190,6 +245,30 @@ mod tests {
         for shown in [format!("{login:?}"), format!("{options:#?}")] {
             assert!(shown.contains("ada") && !shown.contains("sesame"), "{shown}");
         }
+    }
+
+    /// Returns the passwords that are sent to a server with these verdicts.
+    fn tried(login: &Login, verdict: impl Fn(&str) -> Result<(), Failure>) -> String {
+        let sent = RefCell::new(String::new());
+        let _ = login.clone().try_passwords(|password| {
+            sent.borrow_mut().push_str(password);
+            verdict(password)
+        });
+        sent.into_inner()
+    }
+
+    #[test]
+    fn a_fallback_follows_only_a_rejection() {
+        let login = Login::new("ada", "a").with_fallbacks(vec!["b".into(), "c".into()]);
+        let denied = || Failure::Refused { code: Some(ErrorCode::Denied), message: String::new() };
+        assert_eq!(tried(&login, |_| Err(Failure::Silent)), "a");
+        let is_slow = |it: &str| Err(if it == "a" { denied() } else { Failure::Silent });
+        assert_eq!(tried(&login, is_slow), "ab");
+        assert!(login.is_undecided());
+        assert_eq!(tried(&login, |it| if it == "b" { Ok(()) } else { Err(denied()) }), "ab");
+        assert!(!login.is_undecided());
+        assert_eq!(tried(&login, |_| Err(denied())), "bac");
+        assert_eq!(login.password(), "b", "a server that rejects all does not affect the others");
     }
 
     #[test]

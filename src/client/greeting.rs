@@ -41,6 +41,8 @@ pub struct Home {
     access: Arc<Access>,
     /// Whether a server has reported that its cluster is a group of a store.
     is_sharded: Arc<AtomicBool>,
+    /// Whether the latest MEMBERS line on a pooled connection names a single member.
+    pub(crate) is_alone: Arc<AtomicBool>,
     /// Whether the handshake has `SHARD AWARE`.
     is_aware: bool,
     /// The required value of `group=` in the MEMBERS line: the store id and the group number.
@@ -74,7 +76,7 @@ impl Home {
 
     fn with(access: Arc<Access>) -> Home {
         let (begun, is_sharded) = (Some(Arc::default()), Arc::default());
-        Home { begun, access, is_sharded, is_aware: false, group: None }
+        Home { begun, access, is_sharded, is_alone: Arc::default(), is_aware: false, group: None }
     }
 
     /// Returns a copy whose connections send `SHARD AWARE`.
@@ -108,8 +110,7 @@ impl Home {
     }
 
     /// Returns a copy that accepts any server, even one that has not joined a cluster.
-    #[must_use]
-    pub fn anywhere(&self) -> Home {
+    pub(crate) fn anywhere(&self) -> Home {
         Home { begun: None, ..self.elsewhere() }
     }
 
@@ -135,12 +136,34 @@ impl Home {
 
     /// The first bytes of a connection.
     pub fn opening(&self) -> Vec<u8> {
+        self.opening_with(self.login().map_or("", Login::password))
+    }
+
+    /// Calls `connect` with the [`opening`](Home::opening), again for each fallback password that
+    /// it needs, and records a final rejection.
+    ///
+    /// # Errors
+    /// The server recently rejected the login, or `connect` failed.
+    pub(super) fn log_in<T>(
+        &self,
+        address: &str,
+        connect: impl Fn(&[u8]) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.access.check(address)?;
+        let result = match self.login() {
+            Some(login) => login.try_passwords(|password| connect(&self.opening_with(password))),
+            None => connect(&self.opening()),
+        };
+        result.inspect_err(|failure| self.access.refused(address, failure))
+    }
+
+    fn opening_with(&self, password: &str) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         let mut ask = |id, request: &Request<'_>| {
             encode_request(&mut bytes, &RequestHead { id, ..RequestHead::default() }, request);
         };
         if let Some(login) = &self.access.login {
-            let password = Password(login.password().as_bytes());
+            let password = Password(password.as_bytes());
             ask(LOGIN_ID, &Request::Auth { user: login.user().as_bytes(), password });
         }
         if self.begun.is_some() {
@@ -203,22 +226,25 @@ impl Home {
         Ok(Some((Some(line.to_owned()), length)))
     }
 
-    /// Consumes and verifies the server's [introduction](Home::introduction), once it is complete.
-    ///
-    /// # Errors
-    /// As `introduction` and [`admit`](Home::admit).
+    /// Like [`verify`](Home::verify), and records a rejected login.
     pub(super) fn greet(
         &self,
         address: &str,
         input: &mut Input,
     ) -> Result<Option<Introduction>, Failure> {
-        let introduction = self.introduction(input.unread());
-        if let Err(failure) = &introduction
-            && failure.is_of_login()
-        {
-            self.access.refused(address, failure);
-        }
-        let Some((line, length)) = introduction? else { return Ok(None) };
+        self.verify(address, input).inspect_err(|failure| self.access.refused(address, failure))
+    }
+
+    /// Consumes and verifies the server's [introduction](Home::introduction), once it is complete.
+    ///
+    /// # Errors
+    /// As `introduction` and [`admit`](Home::admit).
+    pub(super) fn verify(
+        &self,
+        address: &str,
+        input: &mut Input,
+    ) -> Result<Option<Introduction>, Failure> {
+        let Some((line, length)) = self.introduction(input.unread())? else { return Ok(None) };
         line.as_ref().map_or(Ok(()), |line| self.admit(address, line))?;
         input.consume(length);
         Ok(Some(line))

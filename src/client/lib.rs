@@ -117,6 +117,7 @@
 //! # Internals, bottom up
 //!
 //! - `socket` is a TCP connection with optional TLS, and `greeting` its handshake.
+//! - `liveness` decides when a silent server counts as dead.
 //! - [`route`] selects servers and decides on retries, without I/O.
 //! - [`pool`] holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
@@ -145,6 +146,7 @@ mod keeper;
 mod lease;
 mod link;
 mod list;
+mod liveness;
 mod lock;
 mod options;
 pub mod pipeline;

@@ -10,14 +10,6 @@ use super::route::ReadFrom;
 /// Longer timeouts are clamped to this, which is effectively unlimited.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 
-/// Extends the timeouts of a silent server for each byte in transit, because a PING queues behind
-/// those bytes. This sets the slowest link that counts as alive.
-pub(super) const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
-
-/// The default maximum size of a TCP send buffer on Linux (`tcp_wmem`). A socket becomes writable
-/// while most of its buffer is still queued.
-pub(super) const SEND_BUFFER_BYTES_MAX: u32 = 4 << 20;
-
 /// Options for all calls of a client. Override the defaults as needed:
 ///
 /// ```
@@ -32,6 +24,9 @@ pub(super) const SEND_BUFFER_BYTES_MAX: u32 = 4 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The total timeout of a call, including retries. Default: 5 s.
+    ///
+    /// During a large upload, the client tries another member if the server is silent for a second
+    /// plus half of this time. Raise it if a slow tunnel or proxy buffers megabytes.
     pub timeout: Duration,
     /// Where reads go. Default: to the leader.
     pub read_from: ReadFrom,

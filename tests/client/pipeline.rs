@@ -10,8 +10,8 @@ use kvorum::client::{
     CallOptions, Cause, Error, ErrorKind, LogIndex, Options, Outcome, Pipeline, PipelineOptions,
     Quorum, ReadFrom, Ticket,
 };
-use kvorum_protocol::Response;
-use kvorum_protocol::binary::encode_response;
+use kvorum_protocol::binary::{decode_request, encode_response};
+use kvorum_protocol::{Limits, Request, Response};
 
 use crate::support::PATIENCE;
 use crate::support::cluster::Cluster;
@@ -254,6 +254,44 @@ fn a_large_value_passes_over_a_slow_link() {
     let mut pipeline = pipeline(&address, options, 64);
     let ticket = pipeline.set(b"k", &vec![b'v'; VALUE_BYTES]).unwrap();
     assert_eq!(pipeline.wait(ticket), Ok(Outcome::Set { version: LogIndex(7) }));
+}
+
+/// A proxy has taken two requests, and needs seconds to forward the second.
+#[test]
+fn a_reply_does_not_end_the_transit_of_a_later_large_value() {
+    const VALUE_BYTES: usize = 4 << 20;
+    let address = bad_server(|mut stream| {
+        if greet(&mut stream, MARK).is_err() {
+            return;
+        }
+        let (mut input, mut ids) = (Vec::new(), Vec::new());
+        // The client sends more only after the first reply has shown that this server leads.
+        for (index, (writes, delay_ms)) in [(1, 0), (3, 200), (3, 2000)].into_iter().enumerate() {
+            while ids.len() < writes {
+                if let Some((frame, length)) = decode_request(&input, &Limits::MAX).unwrap() {
+                    if matches!(frame.request, Ok(Request::Write(_))) {
+                        ids.push(frame.head.id);
+                    }
+                    input.drain(..length);
+                } else {
+                    let mut piece = vec![0; 64 << 10];
+                    let Ok(count @ 1..) = stream.read(&mut piece) else { return };
+                    input.extend_from_slice(&piece[..count]);
+                }
+            }
+            let (began, due) = (Instant::now(), Duration::from_millis(delay_ms));
+            crate::support::until("the request arrives", || (began.elapsed() >= due).then_some(()));
+            let mut answer = Vec::new();
+            encode_response(&mut answer, ids[index], &Response::Written { version: LogIndex(7) });
+            let _ = stream.write_all(&answer);
+        }
+        while matches!(stream.read(&mut [0; 1024]), Ok(1..)) {}
+    });
+    let mut pipeline = pipeline(&address, Options { exactly_once: false, ..patient() }, 64);
+    let set = |bytes| pipeline.set(b"k", &vec![b'v'; bytes]).unwrap();
+    for ticket in [1, 1, VALUE_BYTES].map(set) {
+        assert_eq!(pipeline.wait(ticket), Ok(Outcome::Set { version: LogIndex(7) }));
+    }
 }
 
 #[test]

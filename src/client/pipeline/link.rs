@@ -69,10 +69,12 @@ impl Link {
         self.opens_until
     }
 
-    /// Buffers a request, whether or not the link is connected.
+    /// Buffers a request, whether or not the link is connected, and returns its size.
     #[inline]
-    pub(super) fn append(&mut self, head: &RequestHead, request: &Request<'_>) {
+    pub(super) fn append(&mut self, head: &RequestHead, request: &Request<'_>) -> usize {
+        let before = self.output.len();
         encode_request(&mut self.output, head, request);
+        self.output.len() - before
     }
 
     /// Sends as much as the socket accepts, or starts connecting if necessary.

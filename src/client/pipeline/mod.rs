@@ -355,7 +355,8 @@ impl Pipeline {
             if node.0 >= links.len() {
                 links.resize_with(node.0 + 1, || Link::new(&cluster.home));
             }
-            links[node.0].append(&head, &request);
+            let bytes = links[node.0].append(&head, &request);
+            self.plan.queued(node, head.id, bytes);
         }
         let mut is_calm = true;
         for node in (0..links.len()).map(NodeIndex) {

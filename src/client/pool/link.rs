@@ -5,26 +5,20 @@
 //! during a send is left to the current sender, so concurrent requests are batched.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::{RequestHead, encode_request};
-use kvorum_protocol::{Command, ErrorCode, Op, Request};
+use kvorum_protocol::{Command, ErrorCode, MembersLine, Op, Request};
 
 use super::waiting::{Delivered, Ended, Waiting, Wanted};
 use crate::failure::Failure;
 use crate::greeting::Home;
 use crate::input::Input;
-use crate::options::{SEND_BUFFER_BYTES_MAX, TIMEOUT_PER_BYTE};
+use crate::liveness::Liveness;
 use crate::reply::Reply;
-use crate::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
-
-/// A server that owes a reply and is silent for this long is sent a PING.
-const PING_AFTER: Duration = TICK;
-
-/// The timeout of that PING.
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::socket::{Ready, Socket, TICK};
 
 /// The timeout of a ping after `ACL SETUSER`. The server reads no request while it hashes the
 /// passwords, and a retry would restart the hashing.
@@ -67,11 +61,9 @@ struct State {
     is_full: bool,
     /// `None` while a thread is receiving.
     receiver: Option<Box<Receiver>>,
-    /// When the server last responded, or began to owe a reply.
-    received_at: Instant,
-    /// The part of `sent` that counts as no longer in transit.
-    drained: u64,
-    pinged_at: Option<Instant>,
+    liveness: Liveness,
+    /// Shared with the other connections to the cluster.
+    is_alone: Arc<AtomicBool>,
     /// No PING times out before this time.
     hashing_until: Instant,
     used_at: Instant,
@@ -131,12 +123,14 @@ impl Link {
     /// Connects to `HOST:PORT`, which must belong to `home`'s cluster. The server's MEMBERS line is
     /// delivered as `news` with the first reply.
     pub(super) fn open(address: &str, home: &Home, deadline: Instant) -> Result<Link, Failure> {
-        let deadline = deadline.min(Instant::now() + OPEN_TIMEOUT);
-        let (socket, input, line) = Socket::open(address, home, deadline)?;
+        let (socket, input, line) = Socket::open_promptly(address, home, deadline)?;
         let now = Instant::now();
         let receiver = Receiver { input, ..Receiver::default() };
         let mut state = State::new(receiver, now);
-        state.news = line.map(Reply::Members);
+        state.is_alone = Arc::clone(&home.is_alone);
+        if let Some(line) = line {
+            state.set_news(Reply::Members(line));
+        }
         Ok(Link {
             socket,
             state: Mutex::new(state),
@@ -180,7 +174,10 @@ impl Link {
         if let Some(along) = call.along {
             state.put(call.head, along, Wanted::ByNextCaller, now);
         }
+        let before = state.output.len();
         let id = state.put(call.head, call.request, Wanted::ByCaller, now);
+        let bytes = state.output.len() - before;
+        state.liveness.on_request(id, bytes, call.deadline.saturating_duration_since(now));
         loop {
             if let Some(reply) = state.waiting.take(id) {
                 state.used_at = now;
@@ -316,7 +313,7 @@ impl Link {
         match understood.and_then(|count| delivered.map(|()| count)) {
             Ok(0) if now >= sign_due && !ready.output => self.miss_a_sign(&mut state, now),
             Ok(0) => {}
-            Ok(_) => state.mark_alive(now),
+            Ok(_) => state.liveness.on_input(now),
             Err(failure) => self.fail(&mut state, failure),
         }
         if !to_wake.is_empty() {
@@ -331,10 +328,10 @@ impl Link {
 
     /// Handles a silence timeout: sends a PING, or fails the connection if one is already pending.
     fn miss_a_sign(&self, state: &mut State, now: Instant) {
-        if state.pinged_at.is_some() {
+        if state.liveness.is_pinged() {
             self.fail(state, Failure::Silent);
         } else {
-            state.pinged_at = Some(now);
+            state.liveness.on_ping(now);
             state.put(RequestHead::default(), &Request::Ping, Wanted::Discard, now);
         }
     }
@@ -393,9 +390,8 @@ impl State {
             is_sending: false,
             is_full: false,
             receiver: Some(Box::new(receiver)),
-            received_at: now,
-            drained: 0,
-            pinged_at: None,
+            liveness: Liveness::new(now),
+            is_alone: Arc::default(),
             hashing_until: now,
             used_at: now,
             news: None,
@@ -412,7 +408,7 @@ impl State {
     /// Appends a request to the output and returns its id.
     fn put(&mut self, head: RequestHead, request: &Request<'_>, by: Wanted, now: Instant) -> u32 {
         if !self.waiting.is_expecting() {
-            self.mark_alive(now);
+            self.liveness = Liveness::new(now);
         }
         if let Request::Write(Command { op: Op::Call(call), .. }) = request
             && call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"ACL"))
@@ -442,6 +438,7 @@ impl State {
         self.is_sending = false;
         self.sending = 0;
         self.sent += count as u64;
+        self.liveness.on_write(count);
         self.is_full = count < batch.len();
         if self.is_full {
             batch.drain(..count);
@@ -459,30 +456,26 @@ impl State {
         self.waiting.end(id, self.sent + self.sending)
     }
 
-    /// Records that the server is alive.
-    fn mark_alive(&mut self, now: Instant) {
-        self.received_at = now;
-        self.drained = self.sent;
-        self.pinged_at = None;
-    }
-
-    /// Records that the socket is writable again, which proves that the server is reading.
+    /// Records that the socket is writable again.
     fn has_capacity(&mut self, now: Instant) {
-        let buffered = (self.sent - self.drained).min(SEND_BUFFER_BYTES_MAX.into());
         self.is_full = false;
-        self.mark_alive(now);
-        self.drained -= buffered;
+        self.liveness.on_writable(now);
     }
 
     /// Returns the deadline for the server's next response.
     fn sign_due(&self) -> Instant {
-        let on_the_way = self.sent - self.drained;
-        // Saturates at more than an hour.
-        let more = TIMEOUT_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
-        match self.pinged_at {
-            None => self.received_at + PING_AFTER + more,
-            Some(at) => self.hashing_until.max(at + PING_TIMEOUT + more),
+        let due = self.liveness.deadline(self.is_alone.load(Ordering::Relaxed));
+        if self.liveness.is_pinged() { due.max(self.hashing_until) } else { due }
+    }
+
+    /// Keeps a reply for the next caller.
+    fn set_news(&mut self, reply: Reply) {
+        if let Reply::Members(line) = &reply
+            && let Ok(line) = MembersLine::parse(line)
+        {
+            self.is_alone.store(line.members.members().len() == 1, Ordering::Relaxed);
         }
+        self.news = Some(reply);
     }
 
     /// Delivers the received replies to their callers.
@@ -492,9 +485,10 @@ impl State {
         to_wake: &mut Vec<Thread>,
     ) -> Result<(), Failure> {
         for (id, reply) in receiver.arrived.drain(..) {
+            self.liveness.on_reply(id);
             let (delivered, sleeper) = self.waiting.deliver(id, reply).ok_or(Failure::Unasked)?;
             if let Delivered::ToNextCaller(reply) = delivered {
-                self.news = Some(reply);
+                self.set_news(reply);
             }
             to_wake.extend(sleeper);
         }
@@ -543,14 +537,28 @@ mod tests {
     }
 
     #[test]
-    fn the_send_buffer_of_a_socket_that_is_writable_again_is_still_in_transit() {
-        let now = Instant::now();
-        let mut state = State::new(Receiver::default(), now);
-        for (sent, in_transit) in [(1 << 20, 1 << 20), (100 << 20, SEND_BUFFER_BYTES_MAX)] {
-            state.sent = sent;
-            state.has_capacity(now);
-            assert_eq!(state.sign_due(), now + PING_AFTER + TIMEOUT_PER_BYTE * in_transit);
-        }
+    fn a_large_request_extends_the_silence_after_another_reply() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = thread::spawn(move || {
+            let mut stream = listener.accept().unwrap().0;
+            crate::greeting::greet(&mut stream);
+            stream
+        });
+        let link = Link::open(&address, &Home::default(), Instant::now() + PATIENCE).unwrap();
+        let _stream = server.join().unwrap();
+        let (value, mut bytes, now) = (vec![0; 100_000], Vec::new(), Instant::now());
+        let mut words = kvorum_protocol::command::CallBuilder::new(0, b"ECHO", &mut bytes);
+        words.push(&value);
+        let request = &Request::Write(Command::new(Op::Call(words.finish())));
+        let call = Call { head: RequestHead::default(), request, along: None, deadline: now };
+        assert_eq!(link.call(&call, now), Err(Miss::Late));
+        let mut state = link.lock();
+        state.liveness.on_input(now);
+        let usual = now + crate::liveness::SILENCE_MAX;
+        assert!(state.sign_due() > usual + Duration::from_millis(100));
+        state.set_news(Reply::Members("id=1 member=1=a:1/a:2 member=2=b:1/b:2".into()));
+        assert_eq!(state.sign_due(), usual, "the timeout limits the extension in a larger cluster");
     }
 
     /// A sender that finds the connection broken wakes the callers whose replies have arrived.
@@ -586,14 +594,14 @@ mod tests {
     #[test]
     fn a_server_that_hashes_a_password_may_be_silent_for_longer() {
         let (now, mut bytes) = (Instant::now(), Vec::new());
-        for (name, timeout) in [("INCR", PING_TIMEOUT), ("acl", HASHING_TIMEOUT)] {
+        for (name, timeout) in [("INCR", crate::liveness::SILENCE_MAX), ("acl", HASHING_TIMEOUT)] {
             let call =
                 kvorum_protocol::command::CallBuilder::new(0, name.as_bytes(), &mut bytes).finish();
             let mut state = State::new(Receiver::default(), now);
             for request in [Request::Write(Command::new(Op::Call(call))), Request::Ping] {
                 state.put(RequestHead::default(), &request, Wanted::Discard, now);
             }
-            state.pinged_at = Some(now);
+            state.liveness.on_ping(now);
             assert_eq!(state.sign_due(), now + timeout);
         }
     }

@@ -6,7 +6,7 @@
 //! - The pool never hands out a broken connection, or one that the server closed while it was idle.
 //!   Connections that stay idle for too long are closed.
 //! - A server that owes a reply and is silent for a second counts as dead, and all calls on that
-//!   connection fail at once.
+//!   connection fail at once. Large requests extend that time.
 //! - If another connection cannot be opened, calls share the existing ones, and the pool retries
 //!   later. Calls waiting for a first connection that fails get its error and do not retry.
 //! - Every wait ends at the call's deadline.

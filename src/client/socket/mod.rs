@@ -17,14 +17,19 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, getpeername, recv, send};
 
+use super::access::Login;
 use super::endpoint::Endpoint;
 use super::failure::Failure;
 use super::greeting::{Home, Introduction};
 use super::input::Input;
+use super::options::TIMEOUT_MAX;
 use tls::Secured;
 
 /// The timeout for connecting to one server, including the handshake.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Exceeds the longest delay with which a server throttles a wrong password.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum connect timeout for each address of a host.
 const ADDRESS_TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -57,7 +62,16 @@ impl Socket {
     /// Connects to `HOST:PORT` with `home`'s TLS settings and credentials, and verifies the
     /// server's cluster. Tries each address of the host until one succeeds.
     pub(super) fn open(address: &str, home: &Home, deadline: Instant) -> Result<Opened, Failure> {
-        Socket::open_first(&Endpoint::resolve(address)?, address, home, deadline)
+        Socket::open_first(&Endpoint::resolve(address)?, address, home, TIMEOUT_MAX, deadline)
+    }
+
+    /// Like `open`, but gives up on a silent server after [`OPEN_TIMEOUT`].
+    pub(super) fn open_promptly(
+        address: &str,
+        home: &Home,
+        deadline: Instant,
+    ) -> Result<Opened, Failure> {
+        Socket::open_first(&Endpoint::resolve(address)?, address, home, OPEN_TIMEOUT, deadline)
     }
 
     /// Splits the time among the addresses, so that an unresponsive one does not use it all.
@@ -65,13 +79,17 @@ impl Socket {
         addresses: &[Endpoint],
         address: &str,
         home: &Home,
+        timeout: Duration,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
+        let ends_at = deadline.min(Instant::now() + timeout);
         let mut last = Failure::Unresolved;
         for (at, endpoint) in addresses.iter().enumerate() {
-            let now = Instant::now();
-            let part = part(deadline.saturating_duration_since(now), addresses.len() - at);
-            match Socket::open_at(endpoint, address, home, deadline.min(now + part)) {
+            let left = ends_at.saturating_duration_since(Instant::now());
+            let part = part(left, addresses.len() - at).min(left);
+            let open =
+                |opening: &[u8]| Socket::open_at(endpoint, address, home, opening, part, deadline);
+            match home.log_in(address, open) {
                 Ok(opened) => return Ok(opened),
                 Err(failure) => last = last.or(failure),
             }
@@ -83,19 +101,27 @@ impl Socket {
         endpoint: &Endpoint,
         address: &str,
         home: &Home,
+        opening: &[u8],
+        timeout: Duration,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
+        let began = Instant::now();
+        let mut until = deadline.min(began + timeout);
         let tls = Secured::new(address, home)?;
-        let stream = endpoint.connect(remaining(deadline)?)?;
+        let stream = endpoint.connect(remaining(until)?)?;
         stream.set_read_timeout(Some(TICK))?;
         let socket = Socket { stream, tls };
-        socket.begin(&home.opening())?;
+        socket.begin(opening)?;
         let mut input = Input::default();
         loop {
-            if let Some(introduction) = home.greet(address, &mut input)? {
+            if let Some(introduction) = home.verify(address, &mut input)? {
                 return Ok((socket, input, introduction));
             }
-            let received = socket.receive_until(&mut input, deadline);
+            // The server is alive, and only its rejection lets the client try the next password.
+            if !input.unread().is_empty() && home.login().is_some_and(Login::is_undecided) {
+                until = deadline.min(began + timeout.max(REJECTION_TIMEOUT));
+            }
+            let received = socket.receive_until(&mut input, until);
             received.map_err(|failure| socket.explain(failure))?;
         }
     }
@@ -333,11 +359,12 @@ mod tests {
         let server = thread::spawn(move || greeting::greet(&mut good.accept().unwrap().0));
         let deadline = Instant::now() + Duration::from_secs(6);
         let home = Home::default();
-        let opened = Socket::open_first(&addresses, "name:1", &home, deadline);
+        let opened = Socket::open_first(&addresses, "name:1", &home, TIMEOUT_MAX, deadline);
         let (_, _, line) = opened.expect("the last address leads to a server");
         assert!(line.unwrap().contains("cluster=1"));
         server.join().unwrap();
-        let failure = Socket::open_first(&addresses[1..2], "name:1", &home, deadline).unwrap_err();
+        let failure = Socket::open_first(&addresses[1..2], "name:1", &home, TIMEOUT_MAX, deadline)
+            .unwrap_err();
         assert_eq!(failure, Failure::Io(ErrorKind::ConnectionRefused));
     }
 }

@@ -23,8 +23,22 @@ impl Plan {
         self.group.foreign_servers.clear();
         if let Ok(line) = MembersLine::parse(line) {
             self.group.router.met(node, line.id);
-            self.group.router.learn_members(&line, now);
+            self.learn_members(&line, now);
         }
+    }
+
+    fn learn_members(&mut self, line: &MembersLine, now: Instant) {
+        self.group.router.learn_members(line, now);
+        for lane in &mut self.group.lanes {
+            lane.is_alone = line.members.members().len() == 1;
+        }
+    }
+
+    /// Records the encoded size of a request.
+    #[inline]
+    pub fn queued(&mut self, node: NodeIndex, id: u32, bytes: usize) {
+        let timeout = self.terms.timeout;
+        self.lane(node).queued(id, bytes, timeout);
     }
 
     /// Records bytes written to a server's socket.
@@ -232,7 +246,7 @@ impl Plan {
         }
         if let Some(line) = members {
             self.group.router.met(node, line.id);
-            self.group.router.learn_members(&line, now);
+            self.learn_members(&line, now);
             // A server that has proven its leadership outweighs another server's hint.
             let goes_on =
                 self.group.stream.trust == Trust::Leads || self.group.router.leader().is_none();

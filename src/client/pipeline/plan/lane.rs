@@ -7,13 +7,7 @@ use kvorum_protocol::binary::CONNECTION_ID;
 
 use super::Taken;
 use super::slots::SlotIndex;
-use crate::options::{SEND_BUFFER_BYTES_MAX, TIMEOUT_PER_BYTE};
-
-/// A server that owes a reply and is silent for this long is sent a PING.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
-
-/// The connection counts as broken if the PING is unanswered for this long.
-const PONG_MAX: Duration = Duration::from_millis(500);
+use crate::liveness::Liveness;
 
 /// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +33,10 @@ pub(super) struct Lane {
     first_id: u32,
     /// One request whose round trip is being measured.
     measured: Option<(u32, Instant)>,
-    /// When the server last responded, or began to owe a reply.
-    received_at: Option<Instant>,
-    /// When the pending PING was sent.
-    pinged_at: Option<Instant>,
-    /// The bytes that the server may not have read yet.
-    on_the_way: usize,
+    /// `None` while there are no entries.
+    liveness: Option<Liveness>,
+    /// The latest MEMBERS line names a single member.
+    pub(super) is_alone: bool,
     /// A request was abandoned that the server may still read.
     has_forgotten: bool,
 }
@@ -66,9 +58,8 @@ impl Lane {
             entries: VecDeque::new(),
             first_id: 0,
             measured: None,
-            received_at: None,
-            pinged_at: None,
-            on_the_way: 0,
+            liveness: None,
+            is_alone: false,
             has_forgotten: false,
         }
     }
@@ -81,9 +72,7 @@ impl Lane {
     /// Adds an entry that is being sent, and returns its id.
     #[inline]
     pub(super) fn push(&mut self, entry: Entry, now: Instant) -> u32 {
-        if self.entries.is_empty() {
-            self.mark_alive(now);
-        }
+        self.liveness.get_or_insert_with(|| Liveness::new(now));
         let mut id = self.id_at(self.entries.len());
         if id == CONNECTION_ID {
             if self.entries.is_empty() {
@@ -139,6 +128,11 @@ impl Lane {
         while self.entries.pop_front_if(|entry| *entry == Entry::Gone).is_some() {
             self.first_id = self.first_id.wrapping_add(1);
         }
+        if self.entries.is_empty() {
+            self.liveness = None;
+        } else if let Some(liveness) = &mut self.liveness {
+            liveness.on_reply(id);
+        }
     }
 
     /// Resets the lane after a connection failure and returns its entries in send order.
@@ -148,47 +142,51 @@ impl Lane {
             id => id,
         };
         self.measured = None;
-        self.received_at = None;
-        self.pinged_at = None;
-        self.on_the_way = 0;
+        self.liveness = None;
         self.has_forgotten = false;
         std::mem::take(&mut self.entries)
     }
 
-    /// Records that the server is alive.
+    /// Records the size and the timeout of the entry with this id.
     #[inline]
-    pub(super) fn mark_alive(&mut self, now: Instant) {
-        self.received_at = Some(now);
-        self.pinged_at = None;
-        self.on_the_way = 0;
+    pub(super) fn queued(&mut self, id: u32, bytes: usize, timeout: Duration) {
+        if let Some(liveness) = &mut self.liveness {
+            liveness.on_request(id, bytes, timeout);
+        }
     }
 
-    /// Records bytes written to the socket. If the send buffer was full before, the server has read
-    /// data, which proves that it is alive during a long upload.
+    /// Records that the server has sent data.
+    #[inline]
+    pub(super) fn mark_alive(&mut self, now: Instant) {
+        if let Some(liveness) = &mut self.liveness {
+            liveness.on_input(now);
+        }
+    }
+
+    /// Records bytes written to the socket.
     #[inline]
     pub(super) fn taken(&mut self, taken: Taken, now: Instant) {
+        let Some(liveness) = &mut self.liveness else { return };
         if taken.was_full && taken.bytes > 0 {
-            let buffered = self.on_the_way.min(SEND_BUFFER_BYTES_MAX as usize);
-            self.mark_alive(now);
-            self.on_the_way = buffered;
+            liveness.on_writable(now);
         }
-        self.on_the_way += taken.bytes;
+        liveness.on_write(taken.bytes);
     }
 
     pub(super) fn pinged(&mut self, now: Instant) {
-        self.pinged_at = Some(now);
+        if let Some(liveness) = &mut self.liveness {
+            liveness.on_ping(now);
+        }
     }
 
     /// `None` while nothing is due.
     pub(super) fn silence(&self, now: Instant) -> Option<Silence> {
-        let received_at = self.received_at.filter(|_| !self.entries.is_empty())?;
-        // Saturates at more than an hour.
-        let more = TIMEOUT_PER_BYTE * u32::try_from(self.on_the_way).unwrap_or(u32::MAX);
-        let (until, beyond) = match self.pinged_at {
-            None => (received_at + SILENCE_MAX + more, Silence::Long),
-            Some(pinged_at) => (pinged_at + PONG_MAX + more, Silence::TooLong),
-        };
-        Some(if now >= until { beyond } else { Silence::Short(until) })
+        let liveness = self.liveness.as_ref()?;
+        Some(match liveness.deadline(self.is_alone) {
+            until if now < until => Silence::Short(until),
+            _ if liveness.is_pinged() => Silence::TooLong,
+            _ => Silence::Long,
+        })
     }
 
     fn id_at(&self, position: usize) -> u32 {
@@ -204,6 +202,7 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::liveness::SILENCE_MAX;
 
     #[test]
     fn ids_wrap_around_and_skip_the_reserved_one() {
@@ -239,7 +238,7 @@ mod tests {
         assert_eq!(lane.lost(), [Entry::Request(2)]);
         assert_eq!(lane.get(c), None);
         let d = lane.push(Entry::Ping, now);
-        assert_eq!(lane.answered(d, now + PONG_MAX), Some(PONG_MAX));
+        assert_eq!(lane.answered(d, now + SILENCE_MAX), Some(SILENCE_MAX));
     }
 
     #[test]
@@ -253,8 +252,8 @@ mod tests {
         assert_eq!(lane.silence(long), Some(Silence::Long));
         let ping = lane.push(Entry::Ping, long);
         lane.pinged(long);
-        assert_eq!(lane.silence(long), Some(Silence::Short(long + PONG_MAX)));
-        assert_eq!(lane.silence(long + PONG_MAX), Some(Silence::TooLong));
+        assert_eq!(lane.silence(long), Some(Silence::Short(long + SILENCE_MAX)));
+        assert_eq!(lane.silence(long + SILENCE_MAX), Some(Silence::TooLong));
         lane.mark_alive(long);
         lane.answered(ping, long);
         assert_eq!(lane.silence(long), Some(Silence::Short(long + SILENCE_MAX)));
@@ -264,23 +263,19 @@ mod tests {
     fn a_server_that_reads_requests_counts_as_alive() {
         let start = Instant::now();
         let mut lane = Lane::new();
-        lane.push(Entry::Request(0), start);
+        let id = lane.push(Entry::Request(0), start);
+        lane.queued(id, 1000, Duration::from_secs(60));
         lane.taken(Taken { bytes: 1_000_000, was_full: false }, start);
         let long = start + SILENCE_MAX + Duration::from_secs(1);
         assert_eq!(lane.silence(start), Some(Silence::Short(long)), "it has much to read first");
         lane.push(Entry::Ping, long);
         lane.pinged(long);
-        let too_long = long + PONG_MAX + Duration::from_secs(1);
+        let too_long = long + SILENCE_MAX + Duration::from_secs(1);
         assert_eq!(lane.silence(long), Some(Silence::Short(too_long)));
         lane.taken(Taken { bytes: 0, was_full: true }, too_long);
         assert_eq!(lane.silence(too_long), Some(Silence::TooLong), "nothing was taken");
         lane.taken(Taken { bytes: 500_000, was_full: true }, too_long);
         let long = too_long + SILENCE_MAX + Duration::from_millis(1500);
         assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the buffer is not empty");
-        for bytes in [100 << 20, 1] {
-            lane.taken(Taken { bytes, was_full: true }, too_long);
-        }
-        let long = too_long + SILENCE_MAX + TIMEOUT_PER_BYTE * (SEND_BUFFER_BYTES_MAX + 1);
-        assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the count is capped");
     }
 }

@@ -1,0 +1,176 @@
+//! Decides when a silent server counts as dead.
+//!
+//! A server that owes a reply and stays silent is sent a PING. If that times out too, the
+//! connection is broken. Both timeouts grow with the bytes that may be in transit, because the PING
+//! queues behind them, in the socket or in a proxy. The client cannot tell a slow link from a
+//! frozen server, so the growth is limited if the call needs time for another server.
+
+use std::time::{Duration, Instant};
+
+/// The silence after which a PING is sent, and the timeout of that PING.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+/// Extends each timeout for a byte in transit. This sets the slowest link that counts as alive.
+const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
+
+/// No more bytes count as in transit: the largest TCP send buffer on Linux (`tcp_wmem`).
+const TRANSIT_BYTES_MAX: u32 = 4 << 20;
+
+/// If the cluster has other members, each extension is at most this fraction of the timeout.
+const TIMEOUT_PART: u32 = 4;
+
+/// A request of this size counts as in transit until its own reply arrives.
+const LARGE_BYTES: usize = 64 << 10;
+
+/// The signs of life on one connection, since it began to owe a reply.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    /// When the server last sent or read data, or began to owe a reply.
+    alive_at: Instant,
+    /// When the pending PING was sent.
+    pinged_at: Option<Instant>,
+    /// The bytes written since the server last sent data.
+    written_bytes: usize,
+    /// The id, size and timeout of each large request that has no reply yet.
+    large: Vec<(u32, usize, Duration)>,
+    /// The timeout of the latest request.
+    timeout: Duration,
+}
+
+impl Liveness {
+    pub(crate) fn new(now: Instant) -> Liveness {
+        let (large, timeout) = (Vec::new(), Duration::ZERO);
+        Liveness { alive_at: now, pinged_at: None, written_bytes: 0, large, timeout }
+    }
+
+    /// Records a request of `bytes`.
+    #[inline]
+    pub(crate) fn on_request(&mut self, id: u32, bytes: usize, timeout: Duration) {
+        self.timeout = timeout;
+        if bytes >= LARGE_BYTES {
+            self.large.push((id, bytes, timeout));
+        }
+    }
+
+    /// Records the reply to a request.
+    #[inline]
+    pub(crate) fn on_reply(&mut self, id: u32) {
+        self.large.retain(|(large, ..)| *large != id);
+    }
+
+    /// Records bytes written to the socket.
+    #[inline]
+    pub(crate) fn on_write(&mut self, bytes: usize) {
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+    }
+
+    /// Records that the server has sent data.
+    #[inline]
+    pub(crate) fn on_input(&mut self, now: Instant) {
+        self.on_writable(now);
+        self.written_bytes = 0;
+    }
+
+    /// Records that a full socket is writable again, which proves that the server is reading. Most
+    /// of the send buffer is still in transit.
+    #[inline]
+    pub(crate) fn on_writable(&mut self, now: Instant) {
+        self.alive_at = now;
+        self.pinged_at = None;
+    }
+
+    pub(crate) fn on_ping(&mut self, now: Instant) {
+        self.pinged_at = Some(now);
+    }
+
+    pub(crate) fn is_pinged(&self) -> bool {
+        self.pinged_at.is_some()
+    }
+
+    /// Returns when to send a PING, or when the pending one times out. `is_alone` is true if the
+    /// server is the only member of its cluster.
+    pub(crate) fn deadline(&self, is_alone: bool) -> Instant {
+        let extension = |bytes: usize, timeout: Duration| {
+            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(TRANSIT_BYTES_MAX);
+            let time = TIMEOUT_PER_BYTE * bytes;
+            if is_alone { time } else { time.min(timeout / TIMEOUT_PART) }
+        };
+        let large = self.large.iter().map(|(_, bytes, timeout)| extension(*bytes, *timeout));
+        let longest = large.fold(extension(self.written_bytes, self.timeout), Duration::max);
+        self.pinged_at.unwrap_or(self.alive_at) + SILENCE_MAX + longest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    /// Returns the silence after which the connection is broken.
+    fn time_to_failure(mut liveness: Liveness) -> Duration {
+        liveness.on_ping(liveness.deadline(false));
+        liveness.deadline(false) - liveness.alive_at
+    }
+
+    fn upload(bytes: usize, timeout: Duration) -> Liveness {
+        let now = Instant::now();
+        let mut liveness = Liveness::new(now);
+        liveness.on_request(1, bytes, timeout);
+        liveness.on_write(bytes);
+        liveness.on_writable(now);
+        liveness
+    }
+
+    #[test]
+    fn a_server_that_freezes_during_an_upload_leaves_time_for_another() {
+        let timeout = Options::default().timeout;
+        assert_eq!(time_to_failure(upload(100 << 20, timeout)), 2 * SILENCE_MAX + timeout / 2);
+    }
+
+    #[test]
+    fn an_earlier_call_with_a_long_timeout_does_not_delay_the_failover() {
+        let (mut liveness, timeout) = (upload(100 << 20, LONG), Duration::from_secs(4));
+        liveness.on_reply(1);
+        liveness.on_request(2, 100 << 20, timeout);
+        assert_eq!(time_to_failure(liveness), 2 * SILENCE_MAX + timeout / 2);
+    }
+
+    #[test]
+    fn the_only_member_gets_the_whole_extension() {
+        let liveness = upload(4_000_000, Duration::from_secs(1));
+        let silence = liveness.deadline(true) - liveness.alive_at;
+        assert_eq!(silence, SILENCE_MAX + Duration::from_secs(4));
+    }
+
+    #[test]
+    fn a_long_timeout_allows_for_a_whole_send_buffer() {
+        let each = SILENCE_MAX + TIMEOUT_PER_BYTE * TRANSIT_BYTES_MAX;
+        assert_eq!(time_to_failure(upload(100 << 20, LONG)), 2 * each);
+    }
+
+    #[test]
+    fn a_large_request_is_in_transit_until_its_own_reply() {
+        for (id, extension) in [(0, Duration::from_secs(2)), (1, Duration::ZERO)] {
+            let mut liveness = upload(2_000_000, LONG);
+            liveness.on_input(liveness.alive_at);
+            liveness.on_reply(id);
+            assert_eq!(time_to_failure(liveness), 2 * (SILENCE_MAX + extension));
+        }
+    }
+
+    #[test]
+    fn small_requests_are_in_transit_until_any_reply() {
+        let now = Instant::now();
+        let mut liveness = Liveness::new(now);
+        for id in 0..1000 {
+            liveness.on_request(id, 1000, LONG);
+            liveness.on_write(1000);
+            liveness.on_writable(now);
+        }
+        assert_eq!(liveness.deadline(false), now + SILENCE_MAX + Duration::from_secs(1));
+        liveness.on_input(now);
+        assert_eq!(liveness.deadline(false), now + SILENCE_MAX);
+    }
+}
