@@ -44,8 +44,8 @@ fn a_password_that_an_earlier_release_took_from_a_file_stays_valid() {
     assert_eq!(output_of(kvorum().args(ping).args(flag)), "PONG");
 }
 
-#[test]
-fn a_form_of_a_password_that_the_server_is_slow_to_reject_is_not_used() {
+/// Runs a command whose password is the second form in its file.
+fn run_while_rejections_are_slow(command: &str) -> String {
     let file = private_file(b"secret \n");
     let server = Server::start(&[]);
     let mut application = Resp::connect(server.address());
@@ -54,8 +54,43 @@ fn a_form_of_a_password_that_the_server_is_slow_to_reject_is_not_used() {
     for guess in ["a", "b", "c", "d"] {
         assert!(application.ask(&["AUTH", "old", guess])[0].starts_with("-WRONGPASS"));
     }
-    let ping = ["ping", "-u", server.address(), "--timeout-ms=60000", "--user", "old"];
-    assert_eq!(output_of(kvorum().args(ping).arg("--password-file").arg(file.path())), "PONG");
+    let flags = ["-u", server.address(), "--timeout-ms=60000", "--user", "old", "--password-file"];
+    output_of(kvorum().arg(command).args(flags).arg(file.path()))
+}
+
+#[test]
+fn a_form_of_a_password_that_the_server_is_slow_to_reject_is_not_used() {
+    assert_eq!(run_while_rejections_are_slow("ping"), "PONG");
+    let status = run_while_rejections_are_slow("status");
+    assert!(status.contains("leader"), "{status}");
+}
+
+#[test]
+fn commands_with_their_own_handshake_find_the_form_of_a_password() {
+    let file = private_file(b"secret \n");
+    let server = Server::start(&[]);
+    let mut application = Resp::connect(server.address());
+    assert_eq!(application.ask(&["ACL", "SETUSER", "old", "on", ">secret ", "+@all"]), ["+OK "]);
+    for protocol in ["binary", "text", "resp"] {
+        let mut bench = kvorum();
+        bench.args(["bench", "-u", server.address(), "--user", "old", "--protocol", protocol]);
+        bench.args(["--requests", "10", "--connections", "1", "--password-file"]);
+        let output = bench.arg(file.path()).run();
+        assert!(output.status.success(), "{protocol}: {output:?}");
+    }
+}
+
+#[test]
+fn an_unreadable_password_file_is_wrong_usage() {
+    let directory = tempfile::tempdir().unwrap();
+    for command in [&["ping"][..], &["backup", "copy"], &["export", "copy"]] {
+        let mut kvorum = kvorum();
+        kvorum.current_dir(&directory).args(command);
+        let output = kvorum.args(["-u", "127.0.0.1:1", "--password-file", "missing"]).run();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(errors.contains("cannot read the password file"), "{command:?}: {errors}");
+        assert_eq!(output.status.code(), Some(2), "{command:?}");
+    }
 }
 
 #[test]

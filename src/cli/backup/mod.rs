@@ -100,7 +100,10 @@ pub(super) enum BackupError {
 
 impl From<BackupError> for Error {
     fn from(error: BackupError) -> Error {
-        Error::Command(error.into())
+        match error {
+            BackupError::Client(error @ ClientError::Password(_)) => Error::Client(error),
+            error => Error::Command(error.into()),
+        }
     }
 }
 
