@@ -41,8 +41,6 @@ pub struct Home {
     access: Arc<Access>,
     /// Whether a server has reported that its cluster is a group of a store.
     is_sharded: Arc<AtomicBool>,
-    /// Whether the latest MEMBERS line on a pooled connection names a single member.
-    pub(crate) is_alone: Arc<AtomicBool>,
     /// Whether the handshake has `SHARD AWARE`.
     is_aware: bool,
     /// The required value of `group=` in the MEMBERS line: the store id and the group number.
@@ -76,7 +74,7 @@ impl Home {
 
     fn with(access: Arc<Access>) -> Home {
         let (begun, is_sharded) = (Some(Arc::default()), Arc::default());
-        Home { begun, access, is_sharded, is_alone: Arc::default(), is_aware: false, group: None }
+        Home { begun, access, is_sharded, is_aware: false, group: None }
     }
 
     /// Returns a copy whose connections send `SHARD AWARE`.

@@ -3,7 +3,8 @@
 //! A server that owes a reply and stays silent is sent a PING. If that times out too, the
 //! connection is broken. Both timeouts grow with the bytes that may be in transit, because the PING
 //! queues behind them, in the socket or in a proxy. The client cannot tell a slow link from a
-//! frozen server, so the growth is limited if the call needs time for another server.
+//! frozen server, so the growth is limited to leave the call time for another server. The limit
+//! does not apply to the last bytes of an upload, which may all be in a proxy.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 /// No more bytes count as in transit: the largest TCP send buffer on Linux (`tcp_wmem`).
 const TRANSIT_BYTES_MAX: u32 = 4 << 20;
 
-/// If the cluster has other members, each extension is at most this fraction of the timeout.
+/// A limited extension is at most this fraction of the timeout.
 const TIMEOUT_PART: u32 = 4;
 
 /// A request of this size counts as in transit until its own reply arrives.
@@ -31,6 +32,8 @@ pub(crate) struct Liveness {
     pinged_at: Option<Instant>,
     /// The bytes written since the server last sent data.
     written_bytes: usize,
+    /// The bytes written since the socket was last full, if no data has arrived since.
+    last_bytes: usize,
     /// The id, size and timeout of each large request that has no reply yet.
     large: Vec<(u32, usize, Duration)>,
     /// The timeout of the latest request.
@@ -40,7 +43,7 @@ pub(crate) struct Liveness {
 impl Liveness {
     pub(crate) fn new(now: Instant) -> Liveness {
         let (large, timeout) = (Vec::new(), Duration::ZERO);
-        Liveness { alive_at: now, pinged_at: None, written_bytes: 0, large, timeout }
+        Liveness { alive_at: now, pinged_at: None, written_bytes: 0, last_bytes: 0, large, timeout }
     }
 
     /// Records a request of `bytes`.
@@ -61,7 +64,13 @@ impl Liveness {
     /// Records bytes written to the socket.
     #[inline]
     pub(crate) fn on_write(&mut self, bytes: usize) {
+        self.last_bytes = self.last_bytes.saturating_add(bytes);
         self.written_bytes = self.written_bytes.saturating_add(bytes);
+    }
+
+    /// Records that the socket accepts no more bytes.
+    pub(crate) fn on_full(&mut self) {
+        self.last_bytes = 0;
     }
 
     /// Records that the server has sent data.
@@ -77,6 +86,7 @@ impl Liveness {
     pub(crate) fn on_writable(&mut self, now: Instant) {
         self.alive_at = now;
         self.pinged_at = None;
+        self.last_bytes = 0;
     }
 
     pub(crate) fn on_ping(&mut self, now: Instant) {
@@ -87,17 +97,17 @@ impl Liveness {
         self.pinged_at.is_some()
     }
 
-    /// Returns when to send a PING, or when the pending one times out. `is_alone` is true if the
-    /// server is the only member of its cluster.
-    pub(crate) fn deadline(&self, is_alone: bool) -> Instant {
-        let extension = |bytes: usize, timeout: Duration| {
-            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(TRANSIT_BYTES_MAX);
-            let time = TIMEOUT_PER_BYTE * bytes;
-            if is_alone { time } else { time.min(timeout / TIMEOUT_PART) }
+    /// Returns when to send a PING, or when the pending one times out.
+    pub(crate) fn deadline(&self) -> Instant {
+        let time = |bytes| {
+            TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX).min(TRANSIT_BYTES_MAX)
         };
-        let large = self.large.iter().map(|(_, bytes, timeout)| extension(*bytes, *timeout));
-        let longest = large.fold(extension(self.written_bytes, self.timeout), Duration::max);
-        self.pinged_at.unwrap_or(self.alive_at) + SILENCE_MAX + longest
+        let large = self.large.iter().map(|(_, bytes, timeout)| (*bytes, *timeout));
+        let extension = large
+            .chain([(self.written_bytes, self.timeout)])
+            .map(|(bytes, timeout)| time(bytes).min(timeout / TIMEOUT_PART))
+            .fold(time(self.last_bytes), Duration::max);
+        self.pinged_at.unwrap_or(self.alive_at) + SILENCE_MAX + extension
     }
 }
 
@@ -110,8 +120,8 @@ mod tests {
 
     /// Returns the silence after which the connection is broken.
     fn time_to_failure(mut liveness: Liveness) -> Duration {
-        liveness.on_ping(liveness.deadline(false));
-        liveness.deadline(false) - liveness.alive_at
+        liveness.on_ping(liveness.deadline());
+        liveness.deadline() - liveness.alive_at
     }
 
     fn upload(bytes: usize, timeout: Duration) -> Liveness {
@@ -119,7 +129,7 @@ mod tests {
         let mut liveness = Liveness::new(now);
         liveness.on_request(1, bytes, timeout);
         liveness.on_write(bytes);
-        liveness.on_writable(now);
+        liveness.on_full();
         liveness
     }
 
@@ -138,9 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn the_only_member_gets_the_whole_extension() {
-        let liveness = upload(4_000_000, Duration::from_secs(1));
-        let silence = liveness.deadline(true) - liveness.alive_at;
+    fn the_last_bytes_of_an_upload_get_the_whole_extension() {
+        let mut liveness = upload(1_000_000, Duration::from_secs(1));
+        liveness.on_write(4_000_000);
+        let silence = liveness.deadline() - liveness.alive_at;
         assert_eq!(silence, SILENCE_MAX + Duration::from_secs(4));
     }
 
@@ -169,8 +180,8 @@ mod tests {
             liveness.on_write(1000);
             liveness.on_writable(now);
         }
-        assert_eq!(liveness.deadline(false), now + SILENCE_MAX + Duration::from_secs(1));
+        assert_eq!(liveness.deadline(), now + SILENCE_MAX + Duration::from_secs(1));
         liveness.on_input(now);
-        assert_eq!(liveness.deadline(false), now + SILENCE_MAX);
+        assert_eq!(liveness.deadline(), now + SILENCE_MAX);
     }
 }

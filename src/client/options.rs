@@ -25,8 +25,8 @@ pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 pub struct Options {
     /// The total timeout of a call, including retries. Default: 5 s.
     ///
-    /// During a large upload, the client tries another member if the server is silent for a second
-    /// plus half of this time. Raise it if a slow tunnel or proxy buffers megabytes.
+    /// If a server stops reading a large upload, the client tries another after a second plus half
+    /// of this time.
     pub timeout: Duration,
     /// Where reads go. Default: to the leader.
     pub read_from: ReadFrom,

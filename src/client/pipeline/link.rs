@@ -152,6 +152,11 @@ impl Link {
         Ok(taken)
     }
 
+    /// Whether the socket accepts no more bytes.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
     /// Whether a request may have arrived at a server that takes requests.
     pub(super) fn may_have_arrived(&self) -> bool {
         self.stage == Stage::Open

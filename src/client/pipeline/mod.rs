@@ -363,7 +363,12 @@ impl Pipeline {
             let link = &mut self.groups[usize::from(group)].links[node.0];
             let address = self.plan.router().address(node);
             match link.flush(address, self.poll.registry(), token(group, node), now) {
-                Ok(taken) => self.plan.taken(node, taken, now),
+                Ok(taken) => {
+                    self.plan.taken(node, taken, now);
+                    if link.is_full() {
+                        self.plan.blocked(node);
+                    }
+                }
                 Err(failure) => {
                     self.lose(group, node, failure, now);
                     is_calm = false;

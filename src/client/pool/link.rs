@@ -5,12 +5,12 @@
 //! during a send is left to the current sender, so concurrent requests are batched.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::{RequestHead, encode_request};
-use kvorum_protocol::{Command, ErrorCode, MembersLine, Op, Request};
+use kvorum_protocol::{Command, ErrorCode, Op, Request};
 
 use super::waiting::{Delivered, Ended, Waiting, Wanted};
 use crate::failure::Failure;
@@ -62,8 +62,6 @@ struct State {
     /// `None` while a thread is receiving.
     receiver: Option<Box<Receiver>>,
     liveness: Liveness,
-    /// Shared with the other connections to the cluster.
-    is_alone: Arc<AtomicBool>,
     /// No PING times out before this time.
     hashing_until: Instant,
     used_at: Instant,
@@ -127,10 +125,7 @@ impl Link {
         let now = Instant::now();
         let receiver = Receiver { input, ..Receiver::default() };
         let mut state = State::new(receiver, now);
-        state.is_alone = Arc::clone(&home.is_alone);
-        if let Some(line) = line {
-            state.set_news(Reply::Members(line));
-        }
+        state.news = line.map(Reply::Members);
         Ok(Link {
             socket,
             state: Mutex::new(state),
@@ -391,7 +386,6 @@ impl State {
             is_full: false,
             receiver: Some(Box::new(receiver)),
             liveness: Liveness::new(now),
-            is_alone: Arc::default(),
             hashing_until: now,
             used_at: now,
             news: None,
@@ -438,9 +432,10 @@ impl State {
         self.is_sending = false;
         self.sending = 0;
         self.sent += count as u64;
-        self.liveness.on_write(count);
         self.is_full = count < batch.len();
+        self.liveness.on_write(count);
         if self.is_full {
+            self.liveness.on_full();
             batch.drain(..count);
             batch.extend_from_slice(&self.output);
             std::mem::swap(&mut batch, &mut self.output);
@@ -464,18 +459,8 @@ impl State {
 
     /// Returns the deadline for the server's next response.
     fn sign_due(&self) -> Instant {
-        let due = self.liveness.deadline(self.is_alone.load(Ordering::Relaxed));
+        let due = self.liveness.deadline();
         if self.liveness.is_pinged() { due.max(self.hashing_until) } else { due }
-    }
-
-    /// Keeps a reply for the next caller.
-    fn set_news(&mut self, reply: Reply) {
-        if let Reply::Members(line) = &reply
-            && let Ok(line) = MembersLine::parse(line)
-        {
-            self.is_alone.store(line.members.members().len() == 1, Ordering::Relaxed);
-        }
-        self.news = Some(reply);
     }
 
     /// Delivers the received replies to their callers.
@@ -488,7 +473,7 @@ impl State {
             self.liveness.on_reply(id);
             let (delivered, sleeper) = self.waiting.deliver(id, reply).ok_or(Failure::Unasked)?;
             if let Delivered::ToNextCaller(reply) = delivered {
-                self.set_news(reply);
+                self.news = Some(reply);
             }
             to_wake.extend(sleeper);
         }
@@ -551,14 +536,12 @@ mod tests {
         let mut words = kvorum_protocol::command::CallBuilder::new(0, b"ECHO", &mut bytes);
         words.push(&value);
         let request = &Request::Write(Command::new(Op::Call(words.finish())));
-        let call = Call { head: RequestHead::default(), request, along: None, deadline: now };
-        assert_eq!(link.call(&call, now), Err(Miss::Late));
+        let (head, deadline) = (RequestHead::default(), now + Duration::from_millis(40));
+        assert_eq!(link.call(&Call { head, request, along: None, deadline }, now), Err(Miss::Late));
         let mut state = link.lock();
         state.liveness.on_input(now);
-        let usual = now + crate::liveness::SILENCE_MAX;
-        assert!(state.sign_due() > usual + Duration::from_millis(100));
-        state.set_news(Reply::Members("id=1 member=1=a:1/a:2 member=2=b:1/b:2".into()));
-        assert_eq!(state.sign_due(), usual, "the timeout limits the extension in a larger cluster");
+        let extension = Duration::from_millis(10);
+        assert_eq!(state.sign_due(), now + crate::liveness::SILENCE_MAX + extension);
     }
 
     /// A sender that finds the connection broken wakes the callers whose replies have arrived.

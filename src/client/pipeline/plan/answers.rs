@@ -23,20 +23,13 @@ impl Plan {
         self.group.foreign_servers.clear();
         if let Ok(line) = MembersLine::parse(line) {
             self.group.router.met(node, line.id);
-            self.learn_members(&line, now);
-        }
-    }
-
-    fn learn_members(&mut self, line: &MembersLine, now: Instant) {
-        self.group.router.learn_members(line, now);
-        for lane in &mut self.group.lanes {
-            lane.is_alone = line.members.members().len() == 1;
+            self.group.router.learn_members(&line, now);
         }
     }
 
     /// Records the encoded size of a request.
     #[inline]
-    pub fn queued(&mut self, node: NodeIndex, id: u32, bytes: usize) {
+    pub(crate) fn queued(&mut self, node: NodeIndex, id: u32, bytes: usize) {
         let timeout = self.terms.timeout;
         self.lane(node).queued(id, bytes, timeout);
     }
@@ -44,6 +37,11 @@ impl Plan {
     /// Records bytes written to a server's socket.
     pub fn taken(&mut self, node: NodeIndex, taken: Taken, now: Instant) {
         self.lane(node).taken(taken, now);
+    }
+
+    /// Records that a server's socket accepts no more bytes.
+    pub(crate) fn blocked(&mut self, node: NodeIndex) {
+        self.lane(node).blocked();
     }
 
     /// Processes the reply to request `id`. Replies to abandoned requests are ignored.
@@ -246,7 +244,7 @@ impl Plan {
         }
         if let Some(line) = members {
             self.group.router.met(node, line.id);
-            self.learn_members(&line, now);
+            self.group.router.learn_members(&line, now);
             // A server that has proven its leadership outweighs another server's hint.
             let goes_on =
                 self.group.stream.trust == Trust::Leads || self.group.router.leader().is_none();

@@ -35,8 +35,6 @@ pub(super) struct Lane {
     measured: Option<(u32, Instant)>,
     /// `None` while there are no entries.
     liveness: Option<Liveness>,
-    /// The latest MEMBERS line names a single member.
-    pub(super) is_alone: bool,
     /// A request was abandoned that the server may still read.
     has_forgotten: bool,
 }
@@ -59,7 +57,6 @@ impl Lane {
             first_id: 0,
             measured: None,
             liveness: None,
-            is_alone: false,
             has_forgotten: false,
         }
     }
@@ -173,6 +170,12 @@ impl Lane {
         liveness.on_write(taken.bytes);
     }
 
+    pub(super) fn blocked(&mut self) {
+        if let Some(liveness) = &mut self.liveness {
+            liveness.on_full();
+        }
+    }
+
     pub(super) fn pinged(&mut self, now: Instant) {
         if let Some(liveness) = &mut self.liveness {
             liveness.on_ping(now);
@@ -182,7 +185,7 @@ impl Lane {
     /// `None` while nothing is due.
     pub(super) fn silence(&self, now: Instant) -> Option<Silence> {
         let liveness = self.liveness.as_ref()?;
-        Some(match liveness.deadline(self.is_alone) {
+        Some(match liveness.deadline() {
             until if now < until => Silence::Short(until),
             _ if liveness.is_pinged() => Silence::TooLong,
             _ => Silence::Long,
@@ -277,5 +280,9 @@ mod tests {
         lane.taken(Taken { bytes: 500_000, was_full: true }, too_long);
         let long = too_long + SILENCE_MAX + Duration::from_millis(1500);
         assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the buffer is not empty");
+        lane.queued(id, 1000, Duration::from_secs(1));
+        lane.blocked();
+        let long = too_long + SILENCE_MAX + Duration::from_millis(250);
+        assert_eq!(lane.silence(too_long), Some(Silence::Short(long)), "the timeout limits it");
     }
 }
