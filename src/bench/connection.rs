@@ -283,17 +283,31 @@ pub(crate) fn members(server: SocketAddr, home: &Home, timeout: Duration) -> Opt
     MembersLine::parse(&line?).ok()
 }
 
-/// Returns the map of a server's store, if another group owns a slot. Retries during an election.
+/// Returns the map of a server's store, if another group owns a slot.
+///
+/// # Errors
+/// The server is silent. Other failures are left to the first connection that needs the server.
 pub(crate) fn shard_map(
     server: SocketAddr,
     home: &Home,
     protocol: Protocol,
     timeout: Duration,
     pause: fn(),
-) -> Option<Map> {
+) -> Result<Option<Map>, BenchError> {
     if protocol != Protocol::Resp {
-        connect(server, home, protocol, timeout).ok().filter(|_| home.is_sharded())?;
+        match connect(server, home, protocol, timeout) {
+            Err(source) if source.kind() == io::ErrorKind::TimedOut => {
+                return Err(BenchError::Connect { server, source });
+            }
+            Ok(_) if home.is_sharded() => {}
+            _ => return Ok(None),
+        }
     }
+    Ok(request_map(server, home, timeout, pause))
+}
+
+/// Sends `SHARD MAP`, and retries during an election.
+fn request_map(server: SocketAddr, home: &Home, timeout: Duration, pause: fn()) -> Option<Map> {
     let (stream, _) = connect(server, home, Protocol::Resp, timeout).ok()?;
     let (mut reader, mut head, mut map) = (BufReader::new(stream), String::new(), Vec::new());
     let deadline = Instant::now() + timeout;
@@ -434,12 +448,17 @@ fn ask_for_line(stream: &mut Waiting, asked: &[u8]) -> io::Result<String> {
 
 fn read_some(stream: &mut Waiting, received: &mut Vec<u8>) -> io::Result<()> {
     let mut chunk = [0; 4096];
-    match stream.read(&mut chunk)? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        count => {
+    match stream.read(&mut chunk) {
+        Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Ok(count) => {
             received.extend_from_slice(&chunk[..count]);
             Ok(())
         }
+        // This is how a blocking socket reports its read timeout.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, client::Failure::Silent))
+        }
+        Err(error) => Err(error),
     }
 }
 

@@ -34,12 +34,15 @@ pub(crate) fn connect(
     route: impl FnOnce(&Map) -> Router,
 ) -> Result<Connected, BenchError> {
     let home = Home::new(&args.access).map_err(BenchError::Access)?;
-    let servers = resolve(&args.servers, &home)?;
-    let first = servers.first().filter(|_| !args.follow);
-    if let Some(map) = first
-        .and_then(|it| connection::shard_map(*it, &home, args.protocol, CONNECT_TIMEOUT, pause))
-    {
-        return connect_to_groups(args, map.store, route(&map), &home);
+    let mut servers = resolve(&args.servers, &home)?;
+    if let Some(&first) = servers.first().filter(|_| !args.follow) {
+        match connection::shard_map(first, &home, args.protocol, CONNECT_TIMEOUT, pause) {
+            Ok(Some(map)) => return connect_to_groups(args, map.store, route(&map), &home),
+            Ok(None) => {}
+            Err(error) if servers.len() == 1 => return Err(error),
+            // The next steps ask the servers in order, and would wait for this one again.
+            Err(_) => servers.rotate_left(1),
+        }
     }
     if let Some(servers) = to_follow(args, mix, &servers, &home) {
         let cluster = Cluster::watch(servers, &home)?;
