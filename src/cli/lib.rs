@@ -162,6 +162,9 @@ enum Command {
     /// under `kvorum lock`, but the next change does not wait for its background children. When the
     /// watch ends, they get the signal that ended it (SIGTERM after an error), and SIGKILL after
     /// --grace.
+    ///
+    /// So that the command can run kvorum, it also gets the servers, TLS settings and credentials
+    /// in KVORUM_* variables, including KVORUM_PASSWORD.
     #[command(after_long_help = examples(&["watch config/ -- ./reload.sh"]))]
     Watch(watch::WatchFlags),
     /// Run a command while holding a distributed lock

@@ -160,7 +160,8 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     writeln!(Stdout, "  kvorum serve --id {id} --data DIR --join {}{port}", servers.join(","))?;
     writeln!(
         Stdout,
-        "  (add the settings of the other nodes: --cluster-secret-file, TLS and further ports)"
+        "  (add the settings of the other nodes: --cluster-secret-file, --password-file, TLS and \
+         further ports)"
     )?;
     if flags.learner {
         return Ok(());
