@@ -264,13 +264,30 @@ impl Password {
 
 /// Reads a password from the first line of a file.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
-    let Password { text, lines, .. } = Password::read(path)?;
-    if lines > 1 {
+    Ok(read_and_warn(path)?.text)
+}
+
+/// Reads the password of a server that is not kvorum.
+pub(super) fn read_remote_password(path: &Path) -> Result<String, PasswordError> {
+    Ok(untrimmed(&read_and_warn(path)?.login(USER_DEFAULT)).to_owned())
+}
+
+/// Returns the password with the spaces that surround it in its line. Other servers get only one
+/// form, and releases up to 0.1.4 sent this one.
+pub(super) fn untrimmed(login: &Login) -> &str {
+    let trimmed = login.password();
+    let form = login.passwords().iter().find(|it| *it != trimmed && it.trim_ascii() == trimmed);
+    form.map_or(trimmed, String::as_str)
+}
+
+fn read_and_warn(path: &Path) -> Result<Password, PasswordError> {
+    let password = Password::read(path)?;
+    if password.lines > 1 {
         let path = path.display();
         let _ =
             writeln!(io::stderr(), "kvorum: warning: {path}: only the first line is the password");
     }
-    Ok(text)
+    Ok(password)
 }
 
 /// Prompts for a password without echo. Uses `/dev/tty`, because standard input may be a file.
@@ -344,5 +361,18 @@ mod tests {
         assert_eq!(type_in(b"wrong\x15right\r").as_deref(), Some("right"));
         assert_eq!(type_in(b"never mind\x03"), None);
         assert_eq!(type_in(b"no end"), None);
+    }
+
+    #[test]
+    fn the_password_of_another_server_keeps_its_spaces() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, password) in [
+            ("secret \r\n", "secret "),
+            ("\u{feff}secret\n", "secret"),
+            ("secret\n# a\n", "secret"),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(read_remote_password(file.path()).unwrap(), password);
+        }
     }
 }

@@ -77,6 +77,12 @@ impl Login {
         &self.passwords[lock(&self.accepted).unwrap_or(0)]
     }
 
+    /// Returns the password, followed by its fallbacks.
+    #[doc(hidden)]
+    pub fn passwords(&self) -> &[String] {
+        &self.passwords
+    }
+
     /// Whether there are fallbacks, and no server has accepted a password yet.
     #[doc(hidden)]
     pub fn is_undecided(&self) -> bool {
