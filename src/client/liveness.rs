@@ -14,7 +14,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// Extends each timeout for a byte in transit. This sets the slowest link that counts as alive.
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 
-/// No more bytes count as in transit: the largest TCP send buffer on Linux (`tcp_wmem`).
+/// A limited extension covers at most the largest TCP send buffer on Linux (`tcp_wmem`).
 const TRANSIT_BYTES_MAX: u32 = 4 << 20;
 
 /// A limited extension is at most this fraction of the timeout.
@@ -99,13 +99,13 @@ impl Liveness {
 
     /// Returns when to send a PING, or when the pending one times out.
     pub(crate) fn deadline(&self) -> Instant {
-        let time = |bytes| {
-            TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX).min(TRANSIT_BYTES_MAX)
-        };
+        let time = |bytes: usize| TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let large = self.large.iter().map(|(_, bytes, timeout)| (*bytes, *timeout));
         let extension = large
             .chain([(self.written_bytes, self.timeout)])
-            .map(|(bytes, timeout)| time(bytes).min(timeout / TIMEOUT_PART))
+            .map(|(bytes, timeout)| {
+                time(bytes.min(TRANSIT_BYTES_MAX as usize)).min(timeout / TIMEOUT_PART)
+            })
             .fold(time(self.last_bytes), Duration::max);
         self.pinged_at.unwrap_or(self.alive_at) + SILENCE_MAX + extension
     }
@@ -150,9 +150,9 @@ mod tests {
     #[test]
     fn the_last_bytes_of_an_upload_get_the_whole_extension() {
         let mut liveness = upload(1_000_000, Duration::from_secs(1));
-        liveness.on_write(4_000_000);
+        liveness.on_write(16_000_000);
         let silence = liveness.deadline() - liveness.alive_at;
-        assert_eq!(silence, SILENCE_MAX + Duration::from_secs(4));
+        assert_eq!(silence, SILENCE_MAX + Duration::from_secs(16));
     }
 
     #[test]

@@ -25,8 +25,8 @@ pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 pub struct Options {
     /// The total timeout of a call, including retries. Default: 5 s.
     ///
-    /// If a server stops reading a large upload, the client tries another after a second plus half
-    /// of this time.
+    /// If an upload stalls before the socket has accepted all of it, the client tries another
+    /// server after at most a second plus half of this time.
     pub timeout: Duration,
     /// Where reads go. Default: to the leader.
     pub read_from: ReadFrom,
