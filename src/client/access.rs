@@ -42,19 +42,31 @@ pub struct Tls {
 ///
 /// If a server rejects them, the call fails immediately with [`Denied`](crate::Cause::Denied), and
 /// the client does not try them on that server again for ten seconds.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     user: String,
     /// The password, followed by its fallbacks.
     passwords: Vec<String>,
-    /// The index of the password that a server has accepted. Clones share it.
-    accepted: Arc<Mutex<Option<usize>>>,
+    accepted: Accepted,
 }
+
+/// The index of the password that a server has accepted. Clones share it.
+#[derive(Clone, Default)]
+struct Accepted(Arc<Mutex<Option<usize>>>);
+
+/// Using a login does not change which logins it is equal to.
+impl PartialEq for Accepted {
+    fn eq(&self, _: &Accepted) -> bool {
+        true
+    }
+}
+
+impl Eq for Accepted {}
 
 impl Login {
     /// Creates credentials from a user name and a password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Login {
-        Login { user: user.into(), passwords: vec![password.into()], accepted: Arc::default() }
+        Login { user: user.into(), passwords: vec![password.into()], accepted: Accepted::default() }
     }
 
     /// Adds the passwords that a blocking connect tries in order if a server rejects the first.
@@ -62,7 +74,7 @@ impl Login {
     #[must_use]
     pub fn with_fallbacks(mut self, passwords: Vec<String>) -> Login {
         self.passwords.extend(passwords);
-        Login { accepted: Arc::default(), ..self }
+        Login { accepted: Accepted::default(), ..self }
     }
 
     /// Returns the user name.
@@ -74,7 +86,7 @@ impl Login {
     /// Returns the password, or the fallback that a server has accepted instead.
     #[doc(hidden)]
     pub fn password(&self) -> &str {
-        &self.passwords[lock(&self.accepted).unwrap_or(0)]
+        &self.passwords[lock(&self.accepted.0).unwrap_or(0)]
     }
 
     /// Returns the password, followed by its fallbacks.
@@ -86,7 +98,7 @@ impl Login {
     /// Whether there are fallbacks, and no server has accepted a password yet.
     #[doc(hidden)]
     pub fn is_undecided(&self) -> bool {
-        self.passwords.len() > 1 && lock(&self.accepted).is_none()
+        self.passwords.len() > 1 && lock(&self.accepted.0).is_none()
     }
 
     /// Calls `connect` with the current password, and with another after each rejection.
@@ -94,11 +106,11 @@ impl Login {
         &self,
         connect: impl Fn(&str) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let first = lock(&self.accepted).unwrap_or(0);
+        let first = lock(&self.accepted.0).unwrap_or(0);
         let mut result = connect(&self.passwords[first]);
         if result.is_ok() {
             // A fallback that another server has needed meanwhile takes precedence.
-            lock(&self.accepted).get_or_insert(first);
+            lock(&self.accepted.0).get_or_insert(first);
         }
         for index in (0..self.passwords.len()).filter(|index| *index != first) {
             if !result.as_ref().is_err_and(Failure::is_of_login) {
@@ -106,20 +118,12 @@ impl Login {
             }
             result = connect(&self.passwords[index]);
             if result.is_ok() {
-                *lock(&self.accepted) = Some(index);
+                *lock(&self.accepted.0) = Some(index);
             }
         }
         result
     }
 }
-
-impl PartialEq for Login {
-    fn eq(&self, other: &Login) -> bool {
-        (&self.user, &self.passwords) == (&other.user, &other.passwords)
-    }
-}
-
-impl Eq for Login {}
 
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
