@@ -2,15 +2,15 @@
 //! resolve to several addresses, 127.0.0.1 and ::1; each gets its own socket.
 
 use std::fs;
-use std::fs::{File, Permissions};
+use std::fs::Permissions;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mio::net::{TcpListener, TcpStream};
@@ -32,6 +32,13 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Bind attempts for port 0. The port assigned to the first address may be in use on the next.
 const PORT_TRIES: usize = 16;
+
+/// A descriptor that is closed to accept and reject a connection when no other is left. Without it
+/// the client would wait in the accept queue.
+///
+/// Any thread may take its place while it is closed. So all listeners share one, and none accepts
+/// before it is open again; otherwise a connection could keep that place for good.
+static SPARE: Mutex<Option<OwnedFd>> = Mutex::new(None);
 
 /// The result of one accept attempt.
 #[derive(Debug)]
@@ -69,17 +76,17 @@ impl Sockets {
     }
 }
 
-/// Listening sockets, plus a spare descriptor for rejecting connections when none is left. Without
-/// it a connection would stay in the accept queue, and the reactor would spin.
+/// The listening sockets of one port.
 #[derive(Debug)]
 pub struct Listener {
     sockets: Sockets,
-    spare: Option<File>,
 }
 
 impl Listener {
     fn new(sockets: Sockets) -> Listener {
-        Listener { sockets, spare: spare_descriptor() }
+        // If this fails, `accept` tries again and reports the error.
+        let _ = reopen(&mut lock_spare());
+        Listener { sockets }
     }
 
     /// Listens on every local address that `address`, a `HOST:PORT`, resolves to.
@@ -200,46 +207,28 @@ impl Listener {
     /// Accepts the next pending connection.
     ///
     /// # Errors
-    /// accept(2) fails with a non-transient error.
+    /// accept(2) fails with a non-transient error, or no descriptor is free for the spare.
     pub fn accept(&mut self) -> io::Result<Accepted> {
+        let mut spare = lock_spare();
+        reopen(&mut spare)?;
         loop {
             match self.accept_any() {
+                Ok((stream, _)) if spare.is_none() => {
+                    return Ok(Accepted::OutOfDescriptors(stream));
+                }
                 Ok((stream, address)) => return Ok(Accepted::Connection(stream, address)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Accepted::Empty),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return reopen(&mut spare).map(|()| Accepted::Empty);
+                }
                 // The peer disconnected while queued, or a signal arrived: retry.
                 Err(error)
                     if matches!(
                         error.kind(),
                         ErrorKind::Interrupted | ErrorKind::ConnectionAborted
                     ) => {}
-                Err(error) if is_out_of_descriptors(&error) => {
-                    return self.accept_with_spare(error);
-                }
+                Err(error) if is_out_of_descriptors(&error) && spare.is_some() => *spare = None,
                 Err(error) => return Err(error),
             }
-        }
-    }
-
-    fn accept_with_spare(&mut self, error: io::Error) -> io::Result<Accepted> {
-        let Some(spare) = self.spare.take() else {
-            self.spare = spare_descriptor();
-            return Err(error);
-        };
-        drop(spare);
-        match self.accept_any() {
-            Ok((stream, _)) => Ok(Accepted::OutOfDescriptors(stream)),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                self.restore_spare();
-                Ok(Accepted::Empty)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Reopens the spare descriptor, after the rejected connection was dropped.
-    pub fn restore_spare(&mut self) {
-        if self.spare.is_none() {
-            self.spare = spare_descriptor();
         }
     }
 }
@@ -251,12 +240,10 @@ impl kvorum_http::Listen for Listener {
 
     fn accept(&mut self) -> io::Result<Option<(TcpStream, SocketAddr)>> {
         match Listener::accept(self)? {
-            Accepted::Connection(socket, peer) => return Ok(Some((socket, peer))),
-            Accepted::OutOfDescriptors(socket) => drop(socket),
-            Accepted::Empty => return Err(io::ErrorKind::WouldBlock.into()),
+            Accepted::Connection(socket, peer) => Ok(Some((socket, peer))),
+            Accepted::OutOfDescriptors(_) => Ok(None),
+            Accepted::Empty => Err(io::ErrorKind::WouldBlock.into()),
         }
-        self.restore_spare();
-        Ok(None)
     }
 }
 
@@ -330,8 +317,16 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(socket.into()))
 }
 
-fn spare_descriptor() -> Option<File> {
-    File::open("/dev/null").ok()
+fn lock_spare() -> MutexGuard<'static, Option<OwnedFd>> {
+    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Opens the spare descriptor if it is closed. An eventfd needs no file system.
+fn reopen(spare: &mut Option<OwnedFd>) -> io::Result<()> {
+    if spare.is_none() {
+        *spare = Some(eventfd(0, EventfdFlags::CLOEXEC)?);
+    }
+    Ok(())
 }
 
 fn is_out_of_descriptors(error: &io::Error) -> bool {

@@ -178,10 +178,8 @@ impl Peers {
                         );
                     }
                 }
-                Ok(Accepted::OutOfDescriptors(stream)) => {
+                Ok(Accepted::OutOfDescriptors(_)) => {
                     log::warn!("peer port: out of file descriptors; raise the limit (ulimit -n)");
-                    drop(stream);
-                    self.listener.restore_spare();
                 }
                 Ok(Accepted::Empty) => {
                     self.accept_at = None;

@@ -9,7 +9,7 @@ use kvorum_protocol::binary::PREFACE;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use super::{MIB, SLACK_BYTES, allow_many_files, assert_serves, get, set, wait_for_clients};
-use crate::support::client::Raw;
+use crate::support::client::{Raw, Text};
 use crate::support::resources::{
     cpu_time, open_files, open_sockets, resident_bytes, resident_bytes_max,
 };
@@ -54,38 +54,68 @@ fn a_connection_flood_is_rejected_and_the_server_recovers() {
     }
 }
 
-#[test]
-fn a_server_out_of_descriptors_neither_spins_nor_stops() {
+/// Returns a server that opens no more files by itself, and a client of it.
+fn settled_server() -> (Server, Text) {
     let server = Server::start(&[]);
-    let pid = Pid::from_raw(i32::try_from(server.pid()).expect("it fits"));
     let mut old = server.text();
     assert_eq!(old.ask("SET k v"), "OK");
     // Allocating the next log segment briefly uses descriptors.
     while !server.data().join("segment-0000000000000002.log").exists() {
         assert_eq!(old.ask("GET k"), "VALUE v");
     }
-    let few = u64::try_from(open_files(server.pid()) + 8).expect("it fits");
-    let limit = Rlimit { current: Some(few), maximum: getrlimit(Resource::Nofile).maximum };
+    (server, old)
+}
+
+fn limit_descriptors(server: &Server, count: usize) {
+    let pid = Pid::from_raw(i32::try_from(server.pid()).expect("it fits"));
+    let current = Some(u64::try_from(count).expect("it fits"));
+    let limit = Rlimit { current, maximum: getrlimit(Resource::Nofile).maximum };
     prlimit(pid, Resource::Nofile, limit).expect("the process is ours");
+}
+
+#[test]
+fn a_server_out_of_descriptors_neither_spins_nor_stops() {
+    let (server, mut old) = settled_server();
+    limit_descriptors(&server, open_files(server.pid()) + 8);
     let mut crowd: Vec<Raw> = (0..200).map(|_| server.raw()).collect();
     // The last one has been refused, or it waits to be accepted; either costs nothing.
     assert_eq!(old.ask("GET k"), "VALUE v");
     assert_idle(&server, old.raw());
     assert_eq!(old.ask("SET k w"), "OK");
+    assert_few_are_served(&mut crowd, "VALUE w");
+    drop(crowd);
+    wait_for_clients(&server, 1);
+    assert_serves(&server);
+}
+
+#[test]
+fn a_server_that_lost_its_spare_descriptor_rejects_connections_again() {
+    let (server, mut old) = settled_server();
+    let few = open_files(server.pid()) + 8;
+    // The spare cannot be reopened, as if another thread had taken its place.
+    limit_descriptors(&server, 3);
+    let mut crowd: Vec<Raw> = (0..200).map(|_| server.raw()).collect();
+    // The second reply proves that a whole turn has followed the connections.
+    for _ in 0..2 {
+        assert_eq!(old.ask("GET k"), "VALUE v");
+    }
+    limit_descriptors(&server, few);
+    assert_few_are_served(&mut crowd, "VALUE v");
+}
+
+/// Checks that a few clients get `reply` to a read, and that the others are rejected.
+fn assert_few_are_served(crowd: &mut [Raw], reply: &str) {
     let mut served = 0;
-    for client in &mut crowd {
+    for client in crowd {
         client.send_if_possible(b"GET k\n");
         match client.line() {
-            Some(line) if line == "VALUE w" => served += 1,
+            Some(line) if line == reply => served += 1,
             Some(line) => assert!(line.starts_with("ERROR BUSY "), "{line}"),
             None => {}
         }
     }
     // The limit is on descriptor numbers, of which some were free.
     assert!((1..=16).contains(&served), "{served} are served");
-    drop(crowd);
-    wait_for_clients(&server, 1);
-    assert_serves(&server);
 }
 
 /// Checks the server's CPU time during one second in which `quiet` receives nothing.

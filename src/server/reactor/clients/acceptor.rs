@@ -119,7 +119,6 @@ impl Acceptor {
                 Ok((Accepted::OutOfDescriptors(stream), port)) => {
                     counters.rejected_connections += 1;
                     reject(stream, port, "the process is out of file descriptors");
-                    self.listeners.iter_mut().for_each(|(_, listener)| listener.restore_spare());
                 }
                 Ok((Accepted::Empty, _)) if now < self.cluster_port_opens_at => {
                     self.deadline = self.cluster_port_opens_at;
