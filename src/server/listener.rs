@@ -36,8 +36,8 @@ const PORT_TRIES: usize = 16;
 /// A descriptor that is closed to accept and reject a connection when no other is left. Without it
 /// the client would wait in the accept queue.
 ///
-/// Any thread may take its place while it is closed. So all listeners share one, and none accepts
-/// before it is open again; otherwise a connection could keep that place for good.
+/// While it is closed, any thread may reuse its number. All listeners therefore share one spare,
+/// and reopen it before they accept; otherwise a connection could keep that number.
 static SPARE: Mutex<Option<OwnedFd>> = Mutex::new(None);
 
 /// The result of one accept attempt.
@@ -45,8 +45,8 @@ static SPARE: Mutex<Option<OwnedFd>> = Mutex::new(None);
 pub enum Accepted {
     /// A connection.
     Connection(TcpStream, SocketAddr),
-    /// A connection accepted with the spare descriptor. Reject and drop it at once.
-    OutOfDescriptors(TcpStream),
+    /// A connection was rejected, because the process has no descriptor for it.
+    Rejected,
     /// No connection is pending.
     Empty,
 }
@@ -204,17 +204,20 @@ impl Listener {
         Err(ErrorKind::WouldBlock.into())
     }
 
-    /// Accepts the next pending connection.
+    /// Accepts the next pending connection, or passes it to `reject` if no descriptor is left.
     ///
     /// # Errors
     /// accept(2) fails with a non-transient error, or no descriptor is free for the spare.
-    pub fn accept(&mut self) -> io::Result<Accepted> {
+    pub fn accept(&mut self, reject: impl FnOnce(TcpStream)) -> io::Result<Accepted> {
         let mut spare = lock_spare();
         reopen(&mut spare)?;
         loop {
             match self.accept_any() {
                 Ok((stream, _)) if spare.is_none() => {
-                    return Ok(Accepted::OutOfDescriptors(stream));
+                    reject(stream);
+                    // If this fails, the next call tries again and reports the error.
+                    let _ = reopen(&mut spare);
+                    return Ok(Accepted::Rejected);
                 }
                 Ok((stream, address)) => return Ok(Accepted::Connection(stream, address)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -239,9 +242,9 @@ impl kvorum_http::Listen for Listener {
     }
 
     fn accept(&mut self) -> io::Result<Option<(TcpStream, SocketAddr)>> {
-        match Listener::accept(self)? {
+        match Listener::accept(self, drop)? {
             Accepted::Connection(socket, peer) => Ok(Some((socket, peer))),
-            Accepted::OutOfDescriptors(_) => Ok(None),
+            Accepted::Rejected => Ok(None),
             Accepted::Empty => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
@@ -461,7 +464,7 @@ mod tests {
 
     fn is_accepted(listener: &mut Listener) -> bool {
         // The kernel has put the connection into the accept queue before `connect` returns.
-        matches!(listener.accept().unwrap(), Accepted::Connection(..))
+        matches!(listener.accept(drop).unwrap(), Accepted::Connection(..))
     }
 
     #[test]
@@ -475,7 +478,7 @@ mod tests {
             let _client = Client::connect(address).unwrap();
             assert!(is_accepted(&mut listener), "{address}");
         }
-        assert!(matches!(listener.accept().unwrap(), Accepted::Empty));
+        assert!(matches!(listener.accept(drop).unwrap(), Accepted::Empty));
         let taken = listen_on_all(&["127.0.0.3:0".parse().unwrap(), two]).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
     }
@@ -486,7 +489,7 @@ mod tests {
         let mut listener = Listener::new(Sockets::Tcp(sockets));
         let port = listener.local_addrs().unwrap()[0].port();
         let client = Client::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-        let Accepted::Connection(_, peer) = listener.accept().unwrap() else { panic!("none") };
+        let Accepted::Connection(_, peer) = listener.accept(drop).unwrap() else { panic!("none") };
         assert_eq!(peer, client.local_addr().unwrap());
     }
 

@@ -170,7 +170,7 @@ impl Peers {
             return;
         }
         for _ in 0..ACCEPTS_PER_TURN {
-            match self.listener.accept() {
+            match self.listener.accept(drop) {
                 Ok(Accepted::Connection(stream, address)) => {
                     if let Err(error) = self.adopt(stream, address, now, node) {
                         log::warn!(
@@ -178,7 +178,7 @@ impl Peers {
                         );
                     }
                 }
-                Ok(Accepted::OutOfDescriptors(_)) => {
+                Ok(Accepted::Rejected) => {
                     log::warn!("peer port: out of file descriptors; raise the limit (ulimit -n)");
                 }
                 Ok(Accepted::Empty) => {

@@ -200,7 +200,7 @@ fn announce(id: NodeId, listen: SocketAddr) {
     }
 }
 
-/// Descriptors for everything but connections: log, listeners, poll and spares.
+/// Descriptors for everything but connections: log, listeners, poll and the spare.
 const RESERVED_DESCRIPTORS: u64 = 64;
 
 /// The most value files that are open, with several terabytes of data. They get at most this

@@ -92,7 +92,7 @@ fn a_server_out_of_descriptors_neither_spins_nor_stops() {
 fn a_server_that_lost_its_spare_descriptor_rejects_connections_again() {
     let (server, mut old) = settled_server();
     let few = open_files(server.pid()) + 8;
-    // The spare cannot be reopened, as if another thread had taken its place.
+    // The spare cannot be reopened, as if another thread had reused its number.
     limit_descriptors(&server, 3);
     let mut crowd: Vec<Raw> = (0..200).map(|_| server.raw()).collect();
     // The second reply proves that a whole turn has followed the connections.

@@ -116,10 +116,7 @@ impl Acceptor {
                 Ok((Accepted::Connection(stream, peer), port)) => {
                     return Some((stream, peer, port));
                 }
-                Ok((Accepted::OutOfDescriptors(stream), port)) => {
-                    counters.rejected_connections += 1;
-                    reject(stream, port, "the process is out of file descriptors");
-                }
+                Ok((Accepted::Rejected, _)) => counters.rejected_connections += 1,
                 Ok((Accepted::Empty, _)) if now < self.cluster_port_opens_at => {
                     self.deadline = self.cluster_port_opens_at;
                 }
@@ -139,7 +136,8 @@ impl Acceptor {
             !matches!(port, Port::Resp(Mode::Cluster)) || self.cluster_port_opens_at <= now
         };
         for (port, listener) in self.listeners.iter_mut().filter(|it| is_open(&it.0)) {
-            match listener.accept()? {
+            let reason = "the process is out of file descriptors";
+            match listener.accept(|stream| reject(stream, port.clone(), reason))? {
                 Accepted::Empty => {}
                 accepted => return Ok((accepted, port.clone())),
             }
