@@ -267,17 +267,13 @@ pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
     Ok(read_and_warn(path)?.text)
 }
 
-/// Reads the password of a server that is not kvorum.
+/// Reads the password of another server, with the spaces that surround it in its line. A migration
+/// sends only one form, and releases up to 0.1.4 sent this one.
 pub(super) fn read_remote_password(path: &Path) -> Result<String, PasswordError> {
-    Ok(untrimmed(&read_and_warn(path)?.login(USER_DEFAULT)).to_owned())
-}
-
-/// Returns the password with the spaces that surround it in its line. Other servers get only one
-/// form, and releases up to 0.1.4 sent this one.
-pub(super) fn untrimmed(login: &Login) -> &str {
+    let login = read_and_warn(path)?.login(USER_DEFAULT);
     let trimmed = login.password();
     let form = login.passwords().iter().find(|it| *it != trimmed && it.trim_ascii() == trimmed);
-    form.map_or(trimmed, String::as_str)
+    Ok(form.map_or(trimmed, String::as_str).to_owned())
 }
 
 fn read_and_warn(path: &Path) -> Result<Password, PasswordError> {

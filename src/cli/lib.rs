@@ -474,9 +474,6 @@ fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result
     }
     args.access = access.options().map_err(ClientError::from)?;
     servers::select_password(&args.servers, &args.access);
-    if let Some(login) = args.access.login.as_mut().filter(|it| it.is_undecided()) {
-        *login = kvorum_client::Login::new(login.user(), crate::access::untrimmed(login));
-    }
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }

@@ -102,10 +102,12 @@ impl Login {
     }
 
     /// Calls `connect` with the current password, and with another after each rejection.
-    pub(crate) fn try_passwords<T>(
+    #[doc(hidden)]
+    pub fn try_passwords<T, E>(
         &self,
-        connect: impl Fn(&str) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        is_rejection: impl Fn(&E) -> bool,
+        mut connect: impl FnMut(&str) -> Result<T, E>,
+    ) -> Result<T, E> {
         let first = lock(&self.accepted.0).unwrap_or(0);
         let mut result = connect(&self.passwords[first]);
         if result.is_ok() {
@@ -113,7 +115,7 @@ impl Login {
             lock(&self.accepted.0).get_or_insert(first);
         }
         for index in (0..self.passwords.len()).filter(|index| *index != first) {
-            if !result.as_ref().is_err_and(Failure::is_of_login) {
+            if !result.as_ref().is_err_and(&is_rejection) {
                 break;
             }
             result = connect(&self.passwords[index]);
@@ -260,7 +262,7 @@ mod tests {
     /// Returns the passwords that are sent to a server with these verdicts.
     fn tried(login: &Login, verdict: impl Fn(&str) -> Result<(), Failure>) -> String {
         let sent = RefCell::new(String::new());
-        let _ = login.clone().try_passwords(|password| {
+        let _ = login.clone().try_passwords(Failure::is_of_login, |password| {
             sent.borrow_mut().push_str(password);
             verdict(password)
         });

@@ -149,7 +149,9 @@ impl Home {
     ) -> Result<T, Failure> {
         self.access.check(address)?;
         let result = match self.login() {
-            Some(login) => login.try_passwords(|password| connect(&self.opening_with(password))),
+            Some(login) => login.try_passwords(Failure::is_of_login, |password| {
+                connect(&self.opening_with(password))
+            }),
             None => connect(&self.opening()),
         };
         result.inspect_err(|failure| self.access.refused(address, failure))

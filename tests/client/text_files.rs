@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 
+use crate::support::cluster::Place;
 use crate::support::process::{Run as _, output_of};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
@@ -77,6 +78,21 @@ fn commands_with_their_own_handshake_find_the_form_of_a_password() {
         bench.args(["--requests", "10", "--connections", "1", "--password-file"]);
         let output = bench.arg(file.path()).run();
         assert!(output.status.success(), "{protocol}: {output:?}");
+    }
+}
+
+#[test]
+fn bench_finds_the_form_of_a_password_on_a_port_for_resp() {
+    let (file, address) = (private_file(b"secret \n"), Place::free().client);
+    let server = Server::start(&["--resp-listen", &address]);
+    let mut application = Resp::connect(server.address());
+    for (user, rule) in [("new", ">secret"), ("old", ">secret ")] {
+        assert_eq!(application.ask(&["ACL", "SETUSER", user, "on", rule, "+@all", "~*"]), ["+OK "]);
+        let mut bench = kvorum();
+        bench.args(["bench", "-u", &address, "--user", user, "--protocol", "resp"]);
+        bench.args(["--requests", "10", "--connections", "2", "--password-file"]);
+        let output = bench.arg(file.path()).run();
+        assert!(output.status.success(), "{user}: {output:?}");
     }
 }
 
