@@ -29,6 +29,8 @@ pub struct Machines {
     pub own_environment: Vec<(String, String)>,
     /// The program of the next start of any machine, if it is another release.
     pub binary: Option<PathBuf>,
+    /// The cluster secret of the machines that start from now on.
+    pub secret_file: PathBuf,
     founders: usize,
     processes: [Option<Process>; MACHINES_MAX],
     host: fn(usize) -> String,
@@ -40,9 +42,9 @@ impl Machines {
     /// Chooses the ports and directories. `founders` machines are in the member list.
     pub fn prepare(founders: usize, flags: &str) -> Machines {
         let directory = tempfile::tempdir().unwrap();
-        let secret = directory.path().join("secret");
-        fs::write(&secret, "the secret of the machines").unwrap();
-        fs::set_permissions(secret, Permissions::from_mode(0o600)).unwrap();
+        let secret_file = directory.path().join("secret");
+        fs::write(&secret_file, "the secret of the machines").unwrap();
+        fs::set_permissions(&secret_file, Permissions::from_mode(0o600)).unwrap();
         let (processes, environment, own_environment) = Default::default();
         let first_ports = std::array::from_fn(|_| free_ranges());
         let (flags, host) = (words(flags), |_| "127.0.0.1".to_owned());
@@ -51,6 +53,7 @@ impl Machines {
             environment,
             own_environment,
             binary: None,
+            secret_file,
             founders,
             processes,
             host,
@@ -106,7 +109,7 @@ impl Machines {
 
     /// Returns the settings of a machine, followed by the words of `more`.
     pub fn arguments(&self, id: usize, more: &str) -> Vec<String> {
-        let (data, secret) = (self.data(id), self.directory.path().join("secret"));
+        let (data, secret) = (self.data(id), &self.secret_file);
         let members: Vec<String> = (1..=self.founders).map(|id| self.entry(id)).collect();
         let own = vec![
             format!("--id={id}"),

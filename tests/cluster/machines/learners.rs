@@ -46,10 +46,7 @@ mod slow {
         let mut machines = Machines::prepare(3, "");
         let ports = [1, 2, 3].map(|id| format!("--cluster-listen {}", machines.spare_range(id)));
         (1..=3).for_each(|id| machines.launch(id, &ports[id - 1]));
-        let secret = format!(
-            "--cluster-secret-file={}",
-            machines.data(1).with_file_name("secret").display()
-        );
+        let secret = format!("--cluster-secret-file={}", machines.secret_file.display());
         let mut second = Cluster::start_with(1, 1, &["--cluster-listen=127.0.0.1:0", &secret]);
         machines.run(&format!("shard add {}", second.address(1)));
         machines.run("shard balance");
