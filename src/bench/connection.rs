@@ -294,16 +294,18 @@ pub(crate) fn shard_map(
     timeout: Duration,
     pause: fn(),
 ) -> Result<Option<Map>, BenchError> {
-    if protocol != Protocol::Resp {
-        match connect(server, home, protocol, timeout) {
-            Err(source) if source.kind() == io::ErrorKind::TimedOut => {
-                return Err(BenchError::Connect { server, source });
-            }
-            Ok(_) if home.is_sharded() => {}
-            _ => return Ok(None),
+    let is_resp = protocol == Protocol::Resp;
+    let probe = connect(server, home, protocol, timeout).and_then(|(mut stream, _)| {
+        // RESP has no handshake, and `SHARD MAP` may wait for a quorum.
+        if is_resp { ask_for_line(&mut stream, b"*1\r\n$4\r\nPING\r\n").map(drop) } else { Ok(()) }
+    });
+    match probe {
+        Err(source) if source.kind() == io::ErrorKind::TimedOut => {
+            Err(BenchError::Connect { server, source })
         }
+        Ok(()) if is_resp || home.is_sharded() => Ok(request_map(server, home, timeout, pause)),
+        _ => Ok(None),
     }
-    Ok(request_map(server, home, timeout, pause))
 }
 
 /// Sends `SHARD MAP`, and retries during an election.

@@ -259,7 +259,7 @@ fn totals(measurement: &Measurement) -> (u64, u64) {
 fn a_silent_server_is_reported_by_the_first_request() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (server, timeout) = (listener.local_addr().unwrap(), std::time::Duration::from_millis(20));
-    for protocol in [Protocol::Binary, Protocol::Text] {
+    for protocol in PROTOCOLS {
         let map = crate::connection::shard_map(server, &Home::default(), protocol, timeout, || {});
         let error = map.err().unwrap().to_string();
         assert!(error.ends_with("the server is not responding"), "{error}");
