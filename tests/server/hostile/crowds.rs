@@ -10,6 +10,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use super::{MIB, SLACK_BYTES, allow_many_files, assert_serves, get, set, wait_for_clients};
 use crate::support::client::{Raw, Text};
+use crate::support::cluster::Place;
 use crate::support::resources::{
     cpu_time, open_files, open_sockets, resident_bytes, resident_bytes_max,
 };
@@ -55,8 +56,8 @@ fn a_connection_flood_is_rejected_and_the_server_recovers() {
 }
 
 /// Returns a server that opens no more files by itself, and a client of it.
-fn settled_server() -> (Server, Text) {
-    let server = Server::start(&[]);
+fn settled_server(arguments: &[&str]) -> (Server, Text) {
+    let server = Server::start(arguments);
     let mut old = server.text();
     assert_eq!(old.ask("SET k v"), "OK");
     // Allocating the next log segment briefly uses descriptors.
@@ -75,7 +76,7 @@ fn limit_descriptors(server: &Server, count: usize) {
 
 #[test]
 fn a_server_out_of_descriptors_neither_spins_nor_stops() {
-    let (server, mut old) = settled_server();
+    let (server, mut old) = settled_server(&[]);
     limit_descriptors(&server, open_files(server.pid()) + 8);
     let mut crowd: Vec<Raw> = (0..200).map(|_| server.raw()).collect();
     // The last one has been refused, or it waits to be accepted; either costs nothing.
@@ -90,7 +91,7 @@ fn a_server_out_of_descriptors_neither_spins_nor_stops() {
 
 #[test]
 fn a_server_that_lost_its_spare_descriptor_rejects_connections_again() {
-    let (server, mut old) = settled_server();
+    let (server, mut old) = settled_server(&[]);
     let few = open_files(server.pid()) + 8;
     // The spare cannot be reopened, as if another thread had reused its number.
     limit_descriptors(&server, 3);
@@ -101,6 +102,26 @@ fn a_server_that_lost_its_spare_descriptor_rejects_connections_again() {
     }
     limit_descriptors(&server, few);
     assert_few_are_served(&mut crowd, "VALUE v");
+}
+
+#[test]
+fn the_clients_of_one_port_leave_the_spare_descriptor_for_another() {
+    let http = Place::free().client;
+    let (server, _old) = settled_server(&["--http-listen", &http]);
+    let before = open_files(server.pid());
+    limit_descriptors(&server, 3);
+    let _first = Raw::connect(&http);
+    until("the HTTP port has closed the spare", || {
+        (open_files(server.pid()) < before).then_some(())
+    });
+    // The crowd takes all free descriptors before the HTTP port tries again.
+    limit_descriptors(&server, before + 8);
+    let mut crowd: Vec<Raw> = (0..200).map(|_| server.raw()).collect();
+    assert_few_are_served(&mut crowd, "VALUE v");
+    let mut late = Raw::connect(&http);
+    late.send_if_possible(b"GET /metrics HTTP/1.0\r\n\r\n");
+    // It is rejected or served, but does not wait.
+    assert!(late.line().is_none_or(|line| line.starts_with("HTTP/")));
 }
 
 /// Checks that a few clients get `reply` to a read, and that the others are rejected.
