@@ -42,11 +42,13 @@ fn read(path: &str) -> String {
 fn breaks<'a>(old: &'a str, new: &'a str) -> impl Iterator<Item = String> + 'a {
     // A function may become `const`.
     let without_const = |line: &str| line.replace(" const fn ", " fn ");
+    // A Rust release may move a definition, such as `io::Error`, and re-export it from `std`.
+    let in_std = |line: &str| line.replace("core::", "std::").replace("alloc::", "std::");
     let kept: BTreeSet<_> =
-        new.lines().flat_map(|line| [line.into(), without_const(line)]).collect();
+        new.lines().map(in_std).flat_map(|line| [without_const(&line), line]).collect();
     let exhaustive: HashMap<_, _> =
         new.lines().filter_map(|line| line.split_once(EXHAUSTIVE)).collect();
-    old.lines().filter(move |line| !kept.contains(*line)).filter_map(move |line| {
+    old.lines().filter(move |line| !kept.contains(&in_std(line))).filter_map(move |line| {
         let Some((path, members)) = line.split_once(EXHAUSTIVE) else {
             return Some(format!("{line}  (removed or changed)"));
         };

@@ -10,7 +10,7 @@ permissions:
 
 env:
   # .ci/api reads the rustdoc JSON of this version.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   checks:
@@ -24,10 +24,13 @@ jobs:
     timeout-minutes: 45
     # The tests install Debian 12's packages, and create namespaces and loop devices.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: actions/cache@v4
         with:
           path: target

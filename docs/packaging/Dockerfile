@@ -2,7 +2,7 @@
 #
 #   docker build --file docs/packaging/Dockerfile --tag kvorum:local .
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --profile production --locked --bin kvorum && strip target/production/kvorum

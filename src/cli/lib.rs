@@ -394,7 +394,6 @@ struct BenchFlags {
 }
 
 /// Runs the command line of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     let result = match usage::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),

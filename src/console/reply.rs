@@ -119,7 +119,7 @@ impl Reply {
 
     /// Returns a field of a map.
     pub fn field(&self, name: &str) -> &Reply {
-        let mut pairs = self.elements().chunks_exact(2);
+        let mut pairs = self.elements().as_chunks::<2>().0.iter();
         pairs.find(|pair| pair[0].bytes() == name.as_bytes()).map_or(&Reply::Null, |pair| &pair[1])
     }
 }

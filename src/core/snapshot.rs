@@ -77,7 +77,7 @@ impl SnapshotHead {
         let terms = usize::try_from(u32_at(fixed, 28)).unwrap_or(usize::MAX);
         let terms_bytes = terms.checked_mul(TERM_BYTES).ok_or(DecodeError::Truncated)?;
         let (terms, members) = rest.split_at_checked(terms_bytes).ok_or(DecodeError::Truncated)?;
-        let terms = terms.chunks_exact(TERM_BYTES);
+        let terms = terms.as_chunks::<TERM_BYTES>().0.iter();
         let head = SnapshotHead {
             end,
             members: MemberList::decode(members)?,

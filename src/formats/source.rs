@@ -249,7 +249,8 @@ fn parse_manifest(manifest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         let invalid = || format!("line {number} of the manifest is invalid");
         let words = manifest_words(line).ok_or_else(invalid)?;
         let value = |name: &[u8]| {
-            let pair = words.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name));
+            let pair =
+                words.as_chunks::<2>().0.iter().find(|pair| pair[0].eq_ignore_ascii_case(name));
             pair.map(|pair| pair[1].clone()).ok_or_else(invalid)
         };
         match (value(b"file")?, &value(b"type")?[..]) {

@@ -99,12 +99,12 @@ impl<'a> Json<'a> {
 
     /// Returns the value if it is a number.
     pub fn number(self) -> Option<Number> {
-        Number::parse(Some(self.0).filter(|_| self.kind() == Type::Number)?)
+        Number::parse((self.kind() == Type::Number).then_some(self.0)?)
     }
 
     /// Returns the unescaped bytes if it is a string.
     pub fn string(self) -> Option<Cow<'a, [u8]>> {
-        let mut rest = Some(self.inner()).filter(|_| self.kind() == Type::String)?;
+        let mut rest = (self.kind() == Type::String).then(|| self.inner())?;
         if !rest.contains(&b'\\') {
             return Some(rest.into());
         }

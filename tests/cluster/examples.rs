@@ -5,12 +5,11 @@ use std::process::Command;
 
 use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
+use crate::support::server::built;
 
-/// Cargo builds the examples with the tests, beside them.
+/// Cargo builds the examples with the tests.
 fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let profile = test.parent().and_then(|deps| deps.parent()).expect("tests are in deps");
-    let example = profile.join("examples").join(name);
+    let example = built("examples").join(name);
     assert!(example.is_file(), "{example:?} is missing: cargo build --examples --profile test");
     example
 }

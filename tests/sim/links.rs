@@ -201,7 +201,7 @@ impl World {
     fn drop_large_messages_of_the_leader(&mut self) -> Checked {
         let (leader, spared) = self.leader_and_follower();
         // One follower of four does not make a majority with the leader.
-        let spared = Some(spared).filter(|_| self.options.voters == 5 && self.chance.happens(0.5));
+        let spared = (self.options.voters == 5 && self.chance.happens(0.5)).then_some(spared);
         for to in self.places(GROUP).filter(|it| Some(*it) != spared) {
             self.network.limit_frames(leader, to, Some(FRAME_BYTES_MAX));
         }

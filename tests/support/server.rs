@@ -16,13 +16,17 @@ use super::{deadline, until};
 /// Set this variable to `true` to run any test with cold values.
 pub const SPILL_EVERYTHING: &str = "KVORUM_SPILL_EVERYTHING";
 
+/// Returns the path of a program that Cargo has built with the tests, such as `examples/NAME`.
+pub fn built(name: &str) -> PathBuf {
+    // A test is in `PROFILE/build/PACKAGE/HASH/out/`.
+    let test = std::env::current_exe().expect("the test binary has a path");
+    test.ancestors().nth(5).expect("the test binary is in a target directory").join(name)
+}
+
 /// The binary under test, with none of this environment's settings but [`SPILL_EVERYTHING`].
 /// `TEST_KVORUM` selects another build of it.
 pub fn kvorum() -> Command {
-    // Cargo puts the tests into `deps/`, and the binaries into the directory above it.
-    let test = std::env::current_exe().expect("the test binary has a path");
-    let profile = test.ancestors().nth(2).expect("the test binary is in a target directory");
-    let binary = std::env::var_os("TEST_KVORUM").map_or(profile.join("kvorum"), PathBuf::from);
+    let binary = std::env::var_os("TEST_KVORUM").map_or_else(|| built("kvorum"), PathBuf::from);
     let mut command = kvorum_at(&binary);
     command.envs(std::env::var_os(SPILL_EVERYTHING).map(|value| (SPILL_EVERYTHING, value)));
     command

@@ -394,8 +394,7 @@ impl Retired {
             let is_short = rest.len() < 2 * count;
             return Err(if is_short { DecodeError::Truncated } else { DecodeError::TrailingBytes });
         }
-        let ids: Vec<u16> =
-            rest.chunks_exact(2).map(|id| u16::from_le_bytes([id[0], id[1]])).collect();
+        let ids: Vec<u16> = rest.as_chunks().0.iter().map(|id| u16::from_le_bytes(*id)).collect();
         let is_ascending = ids.windows(2).all(|pair| pair[0] < pair[1]);
         let is_above = ids.first().is_none_or(|first| *first > floor);
         let retired = Retired { floor, ids };

@@ -214,7 +214,7 @@ fn decode_known(count: usize, bytes: &[u8]) -> Result<Vec<(NodeId, u64)>, Decode
         return Err(DecodeError::Invalid("known members"));
     }
     let mut known: Vec<(NodeId, u64)> = Vec::with_capacity(count);
-    for entry in bytes.chunks_exact(KNOWN_BYTES) {
+    for entry in bytes.as_chunks::<KNOWN_BYTES>().0 {
         let id = NodeId(u16::from_le_bytes([entry[0], entry[1]]));
         if id == NodeId(0) || known.last().is_some_and(|(last, _)| *last >= id) {
             return Err(DecodeError::Invalid("known members"));

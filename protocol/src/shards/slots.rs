@@ -109,7 +109,7 @@ impl SlotSet {
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> {
         let slot = |bound: u32| u16::try_from(bound).ok().filter(|slot| *slot < SLOTS);
         let mut end = 0;
-        self.bounds.chunks_exact(2).map_while(move |pair| {
+        self.bounds.as_chunks::<2>().0.iter().map_while(move |pair| {
             let is_next = std::mem::replace(&mut end, pair[1]) <= pair[0] && pair[0] < pair[1];
             is_next.then(|| Some(slot(pair[0])?..=slot(pair[1] - 1)?))?
         })

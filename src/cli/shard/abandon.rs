@@ -107,7 +107,7 @@ fn attempt(flags: &AbandonFlags, confirmed: Option<&Plan>) -> Result<Option<Plan
         )));
     }
     if flags.dry_run || is_new && !flags.yes {
-        return Ok(Some(plan).filter(|_| !flags.dry_run));
+        return Ok((!flags.dry_run).then_some(plan));
     }
     if is_restored {
         // The slots whose keys no group has go to a lost group, so that they are refilled below.

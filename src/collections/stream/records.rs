@@ -277,8 +277,8 @@ fn decode_metadata(record: &[u8]) -> Metadata {
 #[inline]
 pub(super) fn numbers<const BYTES: usize>(numbers: &[u64]) -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
-    for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        chunk.copy_from_slice(&number.to_be_bytes());
+    for (chunk, number) in bytes.as_chunks_mut().0.iter_mut().zip(numbers) {
+        *chunk = number.to_be_bytes();
     }
     bytes
 }

@@ -31,7 +31,7 @@ impl Session {
             let mut command = vec![b"PUBSUB", count.as_bytes()];
             command.extend(names.iter().copied().map(Reply::bytes));
             let counts = self.store.call(&command)?;
-            for (name, pair) in names.into_iter().zip(counts.elements().chunks_exact(2)) {
+            for (name, pair) in names.into_iter().zip(counts.elements().as_chunks::<2>().0) {
                 let (name, subscribers) = (encode_start(name), pair[1].number());
                 rows.push(
                     json!({ "name": name, "subscribers": subscribers, "is_shard": is_shard }),

@@ -164,13 +164,14 @@ impl Session {
             }
             reply => reply,
         }?;
-        let rows = reply.elements().get(1..).unwrap_or_default().chunks_exact(2).map(|row| {
-            let pairs = row[1].elements().chunks_exact(2);
-            let total = pairs.len();
-            let some = pairs.take(FIELDS_MAX).map(|it| [&it[0], &it[1]].map(encode_start));
-            let fields = json!({ "some": Vec::from_iter(some), "total": total });
-            json!({ "key": encode_start(&row[0]), "fields": fields })
-        });
+        let rows =
+            reply.elements().get(1..).unwrap_or_default().as_chunks::<2>().0.iter().map(|row| {
+                let pairs = row[1].elements().as_chunks::<2>().0.iter();
+                let total = pairs.len();
+                let some = pairs.take(FIELDS_MAX).map(|it| [&it[0], &it[1]].map(encode_start));
+                let fields = json!({ "some": Vec::from_iter(some), "total": total });
+                json!({ "key": encode_start(&row[0]), "fields": fields })
+            });
         let total = reply.at(0).number().unwrap_or_default();
         Ok(json!({
             "rows": Vec::from_iter(rows),

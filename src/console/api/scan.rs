@@ -48,9 +48,13 @@ pub struct Listed<'a> {
 
 impl Page {
     fn of_list(reply: &Reply) -> Page {
-        let rows = reply.elements().get(2..).unwrap_or_default().chunks_exact(3).map(|words| {
-            (words[0].bytes().to_vec(), (words[1].text(), words[2].number().unwrap_or_default()))
-        });
+        let rows =
+            reply.elements().get(2..).unwrap_or_default().as_chunks::<3>().0.iter().map(|words| {
+                (
+                    words[0].bytes().to_vec(),
+                    (words[1].text(), words[2].number().unwrap_or_default()),
+                )
+            });
         Page { rows: rows.collect(), has_more: reply.at(0).number() == Some(1) }
     }
 

@@ -169,7 +169,8 @@ impl Session {
             let text = word.number().map_or(word.text(), |it| it.to_string());
             json!({ "bytes": encode(text.as_bytes()), "length": text.len() })
         };
-        let rows = info.elements().chunks_exact(2).map(|row| row.iter().map(cell).collect());
+        let rows =
+            info.elements().as_chunks::<2>().0.iter().map(|row| row.iter().map(cell).collect());
         Ok((rows.collect(), None))
     }
 

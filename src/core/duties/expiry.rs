@@ -98,7 +98,7 @@ impl Expiry {
         let is_paused =
             now.monotonic < self.paused_until || is_holding(&replicated.state.store, time);
         self.is_deferred |= is_paused;
-        let times = [Some(time).filter(|_| !is_paused), leases_until];
+        let times = [(!is_paused).then_some(time), leases_until];
         let visited_max =
             if replicated.state.store.slots.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
         let [keys, leases] = replicated.state.store.expiry().removable(times, visited_max);

@@ -407,7 +407,12 @@ pub(super) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
     let is_it = |key: &Value| key.as_bytes() == Some(name.as_bytes());
     match map {
         Value::Map(pairs) => pairs.iter().find(|(key, _)| is_it(key)).map(|(_, value)| value),
-        _ => elements(map).chunks_exact(2).find(|pair| is_it(&pair[0])).map(|pair| &pair[1]),
+        _ => elements(map)
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .find(|pair| is_it(&pair[0]))
+            .map(|pair| &pair[1]),
     }
 }
 

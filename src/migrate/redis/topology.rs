@@ -15,6 +15,8 @@ use super::{Endpoint, Error, Stop, Words};
 /// The most shards, which is the size for which Redis Cluster is specified.
 const SHARDS_MAX: usize = 1000;
 
+const ALL_SLOTS: RangeInclusive<u16> = 0..=SLOTS - 1;
+
 /// A set of hash slots, as sorted ranges with gaps between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Slots(Vec<RangeInclusive<u16>>);
@@ -35,7 +37,7 @@ impl Slots {
     }
 
     pub(super) fn is_all(&self) -> bool {
-        self.0 == [0..=SLOTS - 1]
+        self.0 == [ALL_SLOTS]
     }
 
     pub(super) fn has_key(&self, key: &[u8]) -> bool {
@@ -122,7 +124,7 @@ impl Topology {
                 "{address} is a Sentinel; use the address of the primary or of a replica"
             ))),
             _ => {
-                let slots = Slots::new([0..=SLOTS - 1]);
+                let slots = Slots::new([ALL_SLOTS]);
                 let shards = vec![Shard { address, slots, has_functions: true }];
                 Ok(Topology { shards, nodes: Vec::new() })
             }
@@ -252,7 +254,7 @@ mod tests {
         let slots = Slots::new([9..=9, 0..=3, 4..=5, 2..=2, 16_000..=16_384]);
         assert_eq!(slots, Slots(vec![0..=5, 9..=9]));
         assert_eq!([5, 6, 9, 10].map(|slot| slots.contains(slot)), [true, false, true, false]);
-        assert_ne!(slots.fingerprint(), Slots::new([0..=5]).fingerprint());
+        assert_ne!(slots.fingerprint(), Slots::new(std::iter::once(0..=5)).fingerprint());
         assert_eq!(slots.flush_command().unwrap().join(&b' '), b"IMPORT FLUSHSLOTS 0 5 9 9");
     }
 }

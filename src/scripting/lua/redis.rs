@@ -232,7 +232,7 @@ extern "C-unwind" fn sha1hex(lua: Lua) -> c_int {
     lua.surcharge(8);
     lua.charge(1 + text.len() / 4);
     let mut digits = [0; 40];
-    for (two, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(text)) {
+    for (two, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(Sha1::digest(text)) {
         two[0] = b"0123456789abcdef"[usize::from(byte >> 4)];
         two[1] = b"0123456789abcdef"[usize::from(byte & 15)];
     }

@@ -84,7 +84,7 @@ fn decode_table(start: &[u8], offset: u64, file_bytes: u64) -> Result<Vec<Sectio
     let table = table.filter(|table| word(4) == Some(crc32fast::hash(&table[8..])));
     let (count, table) = count.zip(table).ok_or("the table of groups is corrupt")?;
     let (mut sections, mut end) = (Vec::new(), offset + table.len() as u64);
-    for row in table[TABLE_HEADER_BYTES..].chunks_exact(ROW_BYTES).take(count) {
+    for row in table[TABLE_HEADER_BYTES..].as_chunks::<ROW_BYTES>().0.iter().take(count) {
         let group = u32::from_le_bytes(*row.first_chunk().expect("a row has 12 bytes"));
         let bytes = u64::from_le_bytes(*row.last_chunk().expect("a row has 12 bytes"));
         if !bytes.is_multiple_of(BLOCK_BYTES as u64) {

@@ -291,8 +291,8 @@ impl Totals {
     pub fn encode(&self) -> [u8; END_BYTES] {
         let mut body = [0; END_BYTES];
         let numbers = [self.chunks, self.keys, self.sessions, self.bytes];
-        for (field, number) in body.chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in body.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
         body
     }

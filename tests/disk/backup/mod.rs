@@ -303,7 +303,7 @@ fn a_backup_whose_snapshot_is_replaced_begins_again() {
     let times = Arc::new(AtomicUsize::new(1));
     let left = Arc::clone(&times);
     let address = behind_proxy(&server, move || {
-        if left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
             replace();
         }
     });

@@ -360,8 +360,8 @@ pub(super) fn fields<const N: usize>(body: &[u8]) -> Result<[u64; N], DecodeErro
         return Err(DecodeError::Invalid("frame length"));
     }
     let mut fields = [0; N];
-    for (field, bytes) in fields.iter_mut().zip(body.chunks_exact(8)) {
-        *field = u64::from_le_bytes(bytes.try_into().expect("chunks of 8"));
+    for (field, bytes) in fields.iter_mut().zip(body.as_chunks().0) {
+        *field = u64::from_le_bytes(*bytes);
     }
     Ok(fields)
 }

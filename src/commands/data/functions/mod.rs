@@ -309,7 +309,7 @@ fn remove(keys: &mut dyn KeyspaceMut, name: &[u8]) -> bool {
         for function in &functions {
             keys.remove(&key(b'f', function));
         }
-        for kind in [b'c', b'd', b'm'] {
+        for kind in *b"cdm" {
             keys.remove(&key(kind, name));
         }
     });

@@ -53,7 +53,7 @@ pub(super) fn read(
             master_names.iter().zip(&own).map(|(name, value)| (&**name, &**value)).collect()
         } else {
             strings(node.number::<usize>()?.saturating_mul(2), node, reader, &mut own)?;
-            own.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect()
+            own.as_chunks::<2>().0.iter().map(|pair| (&*pair[0], &*pair[1])).collect()
         };
         ensure(node.number::<usize>()? == footprint(fields.len(), has_master_fields))?;
         live_and_deleted[flags & DELETED] += 1;

@@ -40,7 +40,7 @@ pub(super) fn schema_of(info: &Value) -> Option<Words> {
 /// Returns the options that select the documents and give their scores.
 pub(super) fn definition_of(info: &Value) -> Option<Words> {
     let mut all = Vec::new();
-    for pair in elements(field(info, "index_definition")?).chunks_exact(2) {
+    for pair in elements(field(info, "index_definition")?).as_chunks::<2>().0 {
         all.extend(match (&text(&pair[0])[..], &text(&pair[1])[..]) {
             (b"key_type", kind) => words(&[b"ON", kind]),
             (b"prefixes", _) if elements(&pair[1]).is_empty() => continue,

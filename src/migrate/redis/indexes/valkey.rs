@@ -19,7 +19,7 @@ pub(super) fn has_sent(info: &Value) -> bool {
 /// that kvorum lacks is included unless it has its default, so that kvorum refuses the index.
 pub(super) fn schema_of(info: &Value) -> Option<Words> {
     let mut all = definition_of(info)?;
-    for pair in elements(info).chunks_exact(2) {
+    for pair in elements(info).as_chunks::<2>().0 {
         all.extend(match (&text(&pair[0])[..], &text(&pair[1])[..]) {
             (b"stop_words", _) => counted(b"STOPWORDS", texts(&pair[1])),
             (b"with_offsets", b"0") => words(&[b"NOOFFSETS"]),

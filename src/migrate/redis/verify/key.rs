@@ -371,9 +371,10 @@ impl Comparison {
                 None => Ok(cursor.map(Step::Scan)),
             };
         }
-        let is_large = |pair: &&[Vec<u8>]| pair[1].len() > FIELD_BYTES_MAX;
-        let large: Words = page.chunks_exact(2).filter(is_large).map(|it| it[0].clone()).collect();
-        let mut pairs = page.chunks_exact(2).filter(|pair| !is_large(pair));
+        let is_large = |pair: &&[Vec<u8>; 2]| pair[1].len() > FIELD_BYTES_MAX;
+        let large: Words =
+            page.as_chunks::<2>().0.iter().filter(is_large).map(|it| it[0].clone()).collect();
+        let mut pairs = page.as_chunks::<2>().0.iter().filter(|pair| !is_large(pair));
         if let Some(pair) = pairs.find(|it| ours.next().and_then(Value::as_bytes) != Some(&it[1])) {
             return Err(format!("field {} differs", quoted(&pair[0])));
         }
@@ -442,7 +443,7 @@ fn scored(reply: &Value) -> Vec<(Option<&[u8]>, Option<f64>)> {
         element => std::slice::from_ref(element),
     });
     let flat: Vec<_> = flat.collect();
-    flat.chunks_exact(2).map(|pair| (pair[0].as_bytes(), score(pair[1]))).collect()
+    flat.as_chunks::<2>().0.iter().map(|pair| (pair[0].as_bytes(), score(pair[1]))).collect()
 }
 
 /// Returns an index of an array, which is text if it exceeds the integers of RESP.

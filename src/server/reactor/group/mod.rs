@@ -290,7 +290,7 @@ impl RaftGroup {
             let progress =
                 &self.context.archive.insert(archive.step(now, node, newest.index)).progress;
             // On a full data disk, new writes matter more than a gap in the archive.
-            snapshots.note_archived(Some(progress.copied).filter(|_| !is_disk_full));
+            snapshots.note_archived((!is_disk_full).then_some(progress.copied));
             let is_needed = progress.wants_snapshot_after.is_some_and(|it| newest.index <= it);
             if is_needed && !newest.in_progress {
                 snapshots.save();

@@ -306,8 +306,8 @@ impl<'a, 'c> Applier<'a, 'c> {
 
     /// Deletes the shard's keys in the slots between each two of `bounds`.
     fn trim(&mut self, bounds: &[&[u8]]) -> Result<(), Error> {
-        let range = |pair: &[&[u8]]| Some(integer(pair[0])?..=integer(pair[1])?);
-        let named = Slots::new(bounds.chunks_exact(2).filter_map(range));
+        let range = |[first, last]: &[&[u8]; 2]| Some(integer(first)?..=integer(last)?);
+        let named = Slots::new(bounds.as_chunks::<2>().0.iter().filter_map(range));
         self.flush(&named.intersection(&self.shard.slots), 0..DATABASES)
     }
 

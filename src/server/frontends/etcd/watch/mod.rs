@@ -168,7 +168,7 @@ impl WatchStream {
                 response.cancel_reason = reason(&status);
             }
         }
-        let id = Some(response.watch_id).filter(|_| !response.canceled);
+        let id = (!response.canceled).then_some(response.watch_id);
         send(context, current.min(start - 1), response);
         match id {
             Some(id) if start < view(context.host).compacted() => {
