@@ -295,7 +295,7 @@ mod tests {
             b"ERROR BUSY later\n",
             ordered(ReplyKind::Failed(Failure::Line(b"ERROR BUSY later"))),
         );
-        assert!(matches!(TextReplies::decode(b"+OK\r\n"), Err(ReplyError::NotAReply(_))));
+        std::assert_matches!(TextReplies::decode(b"+OK\r\n"), Err(ReplyError::NotAReply(_)));
     }
 
     #[test]
@@ -322,7 +322,7 @@ mod tests {
             b"$1\r\nabcd",
             b"HTTP/1.1 400 Bad Request\r\n",
         ] {
-            assert!(matches!(RespReplies::decode(garbage), Err(ReplyError::NotAReply(_))));
+            std::assert_matches!(RespReplies::decode(garbage), Err(ReplyError::NotAReply(_)));
         }
     }
 
@@ -339,7 +339,7 @@ mod tests {
         let failed = ReplyKind::Failed(Failure::Line(b"ERR a"));
         check::<Two>(b"*2\r\n-ERR a\r\n-ERR b\r\n*0\r\n", ordered(failed));
         for garbage in [&b"OK\n"[..], b"*x\r\n", b"$1\r\nabcd"] {
-            assert!(matches!(Two::decode(garbage), Err(ReplyError::NotAReply(_))));
+            std::assert_matches!(Two::decode(garbage), Err(ReplyError::NotAReply(_)));
         }
     }
 

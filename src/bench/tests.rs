@@ -382,7 +382,7 @@ fn a_closed_connection_or_an_invalid_reply_ends_the_run() {
     let nobody = Server::start(Protocol::Resp, Manner::Plain);
     let mut args = nobody.args("");
     args.servers = vec!["127.0.0.1:1".into()];
-    assert!(matches!(measure(&args, &[]).unwrap_err(), BenchError::Connect { .. }));
+    std::assert_matches!(measure(&args, &[]).unwrap_err(), BenchError::Connect { .. });
 }
 
 #[test]

@@ -407,7 +407,7 @@ mod tests {
         }
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let error = Connection::open(&closed, soon()).unwrap_err();
-        assert!(matches!(error, ConnectionError::Unreachable { reason: Reason::Io(_), .. }));
+        std::assert_matches!(error, ConnectionError::Unreachable { reason: Reason::Io(_), .. });
     }
 
     #[test]

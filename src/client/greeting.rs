@@ -396,7 +396,7 @@ mod tests {
         let home = Home::default();
         assert_eq!(home.introduction(&received[..9]), Ok(None));
         assert_eq!(home.introduction(received), Err(busy));
-        assert!(matches!(home.introduction(b"HTTP/1.1 400"), Err(Failure::Preface(_))));
+        std::assert_matches!(home.introduction(b"HTTP/1.1 400"), Err(Failure::Preface(_)));
     }
 
     #[test]

@@ -441,6 +441,6 @@ mod tests {
         assert_eq!(answer, Response::NotLeader { leader });
         // A leader that is missing from the member list has no address, so it counts as none.
         let stranger = Refusal::NotLeader { leader: NodeId(3) }.response(&members);
-        assert!(matches!(stranger, Response::Error { code: ErrorCode::NoLeader, .. }));
+        std::assert_matches!(stranger, Response::Error { code: ErrorCode::NoLeader, .. });
     }
 }

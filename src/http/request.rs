@@ -178,10 +178,10 @@ mod tests {
         assert_eq!(post("Transfer-Encoding: chunked"), Refused::Body);
         assert_eq!(post("Content-Length: 99999999999999999999"), Refused::Body);
         for ambiguous in ["Content-Length: +5", "Content-Length: 5\r\nContent-Length: 6"] {
-            assert!(matches!(post(ambiguous), Refused::BadRequest(_)));
+            std::assert_matches!(post(ambiguous), Refused::BadRequest(_));
         }
-        assert!(matches!(refused("GET / HTTP/1.1\r\n\r\n"), Refused::BadRequest(_)));
-        assert!(matches!(refused("\x16\x03\x01\x02"), Refused::BadRequest(_)));
+        std::assert_matches!(refused("GET / HTTP/1.1\r\n\r\n"), Refused::BadRequest(_));
+        std::assert_matches!(refused("\x16\x03\x01\x02"), Refused::BadRequest(_));
         let long =
             format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}", "a".repeat(HEAD_BYTES_MAX.into()));
         assert_eq!(refused(&long), Refused::TooLarge);

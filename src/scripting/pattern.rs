@@ -379,6 +379,6 @@ mod tests {
         assert_eq!(matcher.match_at(0, 0), Err(PatternError::TooLong));
         let deep = b"a?".repeat(2 * DEPTH_MAX as usize);
         let mut matcher = Matcher::new(&subject, &deep, 100_000);
-        assert!(matches!(matcher.match_at(0, 0), Err(PatternError::Malformed(_))));
+        std::assert_matches!(matcher.match_at(0, 0), Err(PatternError::Malformed(_)));
     }
 }

@@ -478,7 +478,7 @@ mod tests {
             let _client = Client::connect(address).unwrap();
             assert!(is_accepted(&mut listener), "{address}");
         }
-        assert!(matches!(listener.accept(drop).unwrap(), Accepted::Empty));
+        std::assert_matches!(listener.accept(drop).unwrap(), Accepted::Empty);
         let taken = listen_on_all(&["127.0.0.3:0".parse().unwrap(), two]).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
     }

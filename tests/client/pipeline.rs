@@ -371,7 +371,7 @@ mod slow {
         server.wait_for_status("applied", |applied| applied >= u64::from(KEYS));
         for ticket in tickets {
             let outcome = pipeline.wait(ticket).unwrap();
-            assert!(matches!(outcome, Outcome::Value { value: read, .. } if read == value));
+            std::assert_matches!(outcome, Outcome::Value { value: read, .. } if read == value);
         }
     }
 

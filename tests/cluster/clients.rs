@@ -137,7 +137,7 @@ fn without_a_leader_writes_are_refused_and_only_r_1_is_answered() {
     assert!(refused(&call(&mut connection, head, &GET)));
     assert_eq!(call(&mut connection, head, &Request::WhoIsLeader), Reply::Leader(None));
     let local = RequestHead { level: Some(Quorum::Count(1)), ..head };
-    assert!(matches!(call(&mut connection, local, &GET), Reply::Value { .. }));
+    std::assert_matches!(call(&mut connection, local, &GET), Reply::Value { .. });
     // A read of a future version waits for the next leader, or times out.
     let ahead = RequestHead { min_version: LogIndex(1000), timeout_ms: 50, ..local };
     let reply = call(&mut connection, ahead, &GET);
@@ -170,7 +170,7 @@ fn a_request_can_override_w_r_and_the_timeout() {
     let reply = call(&mut connection, two, &SET);
     let Reply::Written { version } = reply else { panic!("{reply:?}") };
     let seen = RequestHead { min_version: version, level: Some(Quorum::Count(2)), ..all };
-    assert!(matches!(call(&mut connection, seen, &GET), Reply::Value { .. }));
+    std::assert_matches!(call(&mut connection, seen, &GET), Reply::Value { .. });
     let too_many = RequestHead { level: Some(Quorum::Count(4)), ..RequestHead::default() };
     for request in [&SET, &GET] {
         let reply = call(&mut connection, too_many, request);

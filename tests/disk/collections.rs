@@ -193,7 +193,7 @@ fn makes_backups_until(version: u8, readable: &str, unreadable: &str) {
     assert_eq!(exported, setup.sorted("export --include-leased -"));
 
     setup.output(unreadable);
-    assert!(matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. }));
+    std::assert_matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. });
 }
 
 #[test]

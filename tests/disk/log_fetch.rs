@@ -356,7 +356,7 @@ fn fetching_an_entry_fails_until_it_is_written() {
         log.batch(1, 4000);
         let fetch = fetch(&log.batches, 2, round + 1, round + 2, 1000);
         let error = fetcher.fetch(&fetch).unwrap_err();
-        assert!(matches!(error, WalError::Corrupt { index, .. } if index.0 == round + 1));
+        std::assert_matches!(error, WalError::Corrupt { index, .. } if index.0 == round + 1);
         log.sync();
         check(&mut fetcher, &log.batches, &fetch);
     }

@@ -104,7 +104,7 @@ fn the_binary_protocol_uses_zero_copy() {
     for _ in 0..OFTEN {
         let get = Request::Read(Read::Get(b"k"));
         let reply = reader.call(RequestHead::default(), &get, deadline()).unwrap();
-        assert!(matches!(reply, Reply::Value { value: got, .. } if got == value.as_bytes()));
+        std::assert_matches!(reply, Reply::Value { value: got, .. } if got == value.as_bytes());
     }
     strace.detach();
     assert_eq!(strace::count(file.path()), OFTEN - COPIES);

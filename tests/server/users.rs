@@ -384,7 +384,7 @@ mod slow {
             assert_eq!(code(&reply), Some(ErrorCode::Denied), "{request:?}: {reply:?}");
         }
         // Every authenticated client must be able to find the leader.
-        assert!(matches!(call(&mut connection, &Request::Members), Reply::Members(_)));
+        std::assert_matches!(call(&mut connection, &Request::Members), Reply::Members(_));
     }
 
     #[test]

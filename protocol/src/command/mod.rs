@@ -545,7 +545,7 @@ mod tests {
         assert_eq!(Command::decode(&[2, 2, 1, 0, b'k']), Err(DecodeError::Invalid("flags")));
         assert_eq!(Command::decode(&[0x77, 0, 0, 0]), Err(DecodeError::UnknownOpcode(0x77)));
         let too_many = u32::try_from(KEYS_PER_REQUEST_MAX + 1).unwrap().to_le_bytes();
-        assert!(matches!(KeyList::decode(&too_many), Err(DecodeError::TooLarge { .. })));
+        std::assert_matches!(KeyList::decode(&too_many), Err(DecodeError::TooLarge { .. }));
     }
 
     mod slow {

@@ -208,7 +208,7 @@ mod tests {
         refused(b"DELETE abcd\r\n", "key", 3);
         refused(b"SET abcd v\n", "key", 3);
         refused(b"SET abc 12345\n", "value", 4);
-        assert!(matches!(parse(b"SET abc 1234\r\n", 0, &limits), Ok(Some((Ok(_), 14)))));
+        std::assert_matches!(parse(b"SET abc 1234\r\n", 0, &limits), Ok(Some((Ok(_), 14))));
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let mut line = vec![b'x'; max - 1];
         assert_eq!(parse(&line, 0, &limits), Ok(None));
         line.push(b'\n');
-        assert!(matches!(parse(&line, 0, &limits), Ok(Some((Err(_), n))) if n == max));
+        std::assert_matches!(parse(&line, 0, &limits), Ok(Some((Err(_), n))) if n == max);
         line.insert(0, b'x');
         assert_eq!(parse(&line, 0, &limits), Err(StreamError::LineTooLong(max)));
         assert_eq!(parse(&line[..max], max - 1, &limits), Err(StreamError::LineTooLong(max)));

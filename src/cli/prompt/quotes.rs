@@ -283,6 +283,6 @@ mod tests {
         }
         let long = format!("GET \"{}\"", "k".repeat(70_000));
         let read = Quoted::read(long.as_bytes());
-        assert!(matches!(read, Some(Err(LineError::TooLarge { what: "key", .. }))));
+        std::assert_matches!(read, Some(Err(LineError::TooLarge { what: "key", .. })));
     }
 }

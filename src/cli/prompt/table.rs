@@ -172,7 +172,7 @@ mod tests {
             assert!(!is_supported(name.as_bytes()), "{name}");
         }
         assert!(is_supported(b"append") && is_supported(b"INFO"));
-        assert!(matches!(request(&[b"append", b"k", b"v"], &mut Vec::new()), Request::Write(_)));
-        assert!(matches!(request(&[b"STRLEN", b"k"], &mut Vec::new()), Request::Read(_)));
+        std::assert_matches!(request(&[b"append", b"k", b"v"], &mut Vec::new()), Request::Write(_));
+        std::assert_matches!(request(&[b"STRLEN", b"k"], &mut Vec::new()), Request::Read(_));
     }
 }

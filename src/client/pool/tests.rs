@@ -437,7 +437,7 @@ fn a_request_that_is_too_large_is_distinguished_from_the_others() {
     let taken = server.pool.take(now, deadline).unwrap();
     let asked = Call { along: Some(&short), ..call(&long, deadline) };
     let answer = taken.call(&asked, now).expect("it is known which one");
-    assert!(matches!(answer.reply, Reply::Error { code: ErrorCode::TooLarge, .. }));
+    std::assert_matches!(answer.reply, Reply::Error { code: ErrorCode::TooLarge, .. });
     assert_eq!(server.pool.connections(), 0);
 }
 
@@ -462,7 +462,7 @@ fn replies_are_received_while_a_large_request_is_sent() {
     let asked = Call { along: Some(&Request::Members), ..call(&large, deadline) };
     let answer = taken.call(&asked, now).unwrap();
     assert_eq!(answer.reply, Reply::Written { version: LogIndex(3) });
-    assert!(matches!(answer.news, Some(Reply::Value { value, .. }) if value.len() == BYTES));
+    std::assert_matches!(answer.news, Some(Reply::Value { value, .. }) if value.len() == BYTES);
 }
 
 #[test]

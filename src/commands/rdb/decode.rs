@@ -65,6 +65,6 @@ mod tests {
         let list = payload::seal(b"\x01\x03\x01a\x01b\x01c".to_vec(), Version::REDIS_5);
         assert!(decode(&list, &mut Budget::new(3, 0), NEWEST).is_ok());
         let over = decode(&list, &mut Budget::new(2, 0), NEWEST);
-        assert!(matches!(over, Err(Error::TooLarge { limit: 2, .. })));
+        std::assert_matches!(over, Err(Error::TooLarge { limit: 2, .. }));
     }
 }

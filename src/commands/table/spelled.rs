@@ -154,7 +154,7 @@ mod tests {
             let name = expected.split(' ').next().unwrap();
             assert_eq!(command_of(&request), CommandNumber::of(&name.to_lowercase()));
         }
-        assert!(matches!(Spelled::of(&write(Op::Noop), &mut Args::new()), Spelled::Nothing));
+        std::assert_matches!(Spelled::of(&write(Op::Noop), &mut Args::new()), Spelled::Nothing);
         assert_eq!(command_of(&write(Op::Noop)), CommandNumber::default());
     }
 }

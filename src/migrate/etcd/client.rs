@@ -366,6 +366,6 @@ mod tests {
     #[test]
     fn an_oversized_message_is_refused_by_its_prefix() {
         let mut received = BytesMut::from(&b"\0\xff\xff\xff\xff"[..]);
-        assert!(matches!(unframe(&mut received, RESPONSE_BYTES_DEFAULT), Err(Error::TooLarge)));
+        std::assert_matches!(unframe(&mut received, RESPONSE_BYTES_DEFAULT), Err(Error::TooLarge));
     }
 }

@@ -156,6 +156,6 @@ mod tests {
         assert!(certificates.reload_if_changed(false).is_some());
         assert!(certificates.reload_if_changed(false).is_none());
         certificates.warn_about_validity(SystemTime::now());
-        assert!(matches!(certificates.warned, Some(Concern::ExpiresSoon(_, 8 | 9))));
+        std::assert_matches!(certificates.warned, Some(Concern::ExpiresSoon(_, 8 | 9)));
     }
 }

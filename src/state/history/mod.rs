@@ -662,7 +662,7 @@ mod tests {
                 |_, _, _| None,
                 |_| panic!("an event"),
             );
-            assert!(matches!(step, Step::End));
+            std::assert_matches!(step, Step::End);
             assert_eq!(position.delivered(), applied);
         }
     }

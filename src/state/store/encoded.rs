@@ -300,6 +300,6 @@ mod tests {
         let mut bytes = [0; HEADER_BYTES];
         let length = u32::try_from(VALUE_BYTES_MAX + 1).unwrap();
         bytes[8..].copy_from_slice(&length.to_le_bytes());
-        assert!(matches!(EncodedItem::decode(&bytes), Err(DecodeError::TooLarge { .. })));
+        std::assert_matches!(EncodedItem::decode(&bytes), Err(DecodeError::TooLarge { .. }));
     }
 }

@@ -95,7 +95,7 @@ fn a_wrong_type_is_recognizable_and_listings_of_values_skip_collections() {
     assert_eq!(client.scan("").count(), 2);
     let mut events = client.watch_from("", WatchFrom::AllKeys).unwrap().map(Result::unwrap);
     assert_eq!(events.next(), Some(WatchEvent::Reset));
-    assert!(matches!(events.next(), Some(WatchEvent::Set { key, .. }) if key == b"b"));
+    std::assert_matches!(events.next(), Some(WatchEvent::Set { key, .. }) if key == b"b");
 }
 
 fn await_blocked(server: &Server, count: usize) {

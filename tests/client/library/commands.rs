@@ -49,7 +49,7 @@ fn keys_expire_after_their_ttl() {
     let Ttl::Left(left) = client.ttl("k").unwrap() else { panic!("it has a deadline") };
     assert!(left <= hour && left > hour / 2, "{left:?}");
     client.set_with("k", "w", SetOptions::default().keep_ttl()).unwrap();
-    assert!(matches!(client.ttl("k").unwrap(), Ttl::Left(_)));
+    std::assert_matches!(client.ttl("k").unwrap(), Ttl::Left(_));
     assert!(client.persist("k").unwrap());
     assert!(!client.persist("k").unwrap());
     assert_eq!(client.ttl("k").unwrap(), Ttl::Unlimited);
@@ -139,7 +139,7 @@ fn any_member_serves_read_only_commands() {
     for _ in 0..6 {
         let read_from = Some(ReadFrom::RoundRobin);
         let nearby = CallOptions { read_from, min_version, ..CallOptions::default() };
-        assert!(matches!(client.with(nearby).ttl("k").unwrap(), Ttl::Left(_)));
+        std::assert_matches!(client.with(nearby).ttl("k").unwrap(), Ttl::Left(_));
     }
 }
 

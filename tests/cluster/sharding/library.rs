@@ -271,7 +271,7 @@ mod slow {
         assert_eq!(next_change(&mut mirror), "Reset");
         let listed = BTreeSet::from([next_change(&mut mirror), next_change(&mut mirror)]);
         assert_eq!(listed, keys.iter().map(|key| format!("{key}=4")).collect());
-        assert!(matches!(mirror.wait(PATIENCE), Ok(Some(WatchEvent::Progress { .. }))));
+        std::assert_matches!(mirror.wait(PATIENCE), Ok(Some(WatchEvent::Progress { .. })));
         client.set(&keys[1], "last").unwrap();
         assert_eq!(next_change(&mut mirror), format!("{}=last", keys[1]));
     }

@@ -213,7 +213,7 @@ fn versions_increase_across_all_keys() {
         check_store(&history, STEPS_MAX)
     };
     assert!(two_keys(5, 6).is_ok());
-    assert!(matches!(two_keys(5, 4), Err(Failure::Version { .. })));
+    std::assert_matches!(two_keys(5, 4), Err(Failure::Version { .. }));
     let at_once = |first, second| {
         let mut history = StoreHistory::default();
         let ids = [1, 2].map(|key| history.call(key, Call { key, action: Set(u64::from(key)) }));
@@ -222,5 +222,5 @@ fn versions_increase_across_all_keys() {
         check_store(&history, STEPS_MAX)
     };
     assert!(at_once(6, 5).is_ok());
-    assert!(matches!(at_once(5, 5), Err(Failure::Version { .. })));
+    std::assert_matches!(at_once(5, 5), Err(Failure::Version { .. }));
 }

@@ -133,7 +133,7 @@ fn a_damaged_mark_does_not_discard_the_next_group() {
     let mark = bytes.chunks(BLOCK_BYTES).rposition(is_mark).expect("recovery has set one");
     bytes[mark * BLOCK_BYTES + 40] ^= 1;
     disk.tamper(&segment(2), bytes);
-    assert!(matches!(refusal(&disk), WalError::Corrupt { fault: Fault::HeaderChecksum, .. }));
+    std::assert_matches!(refusal(&disk), WalError::Corrupt { fault: Fault::HeaderChecksum, .. });
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_block_of_zeros_in_the_middle_is_damage() {
         let mut bytes = copy.contents(&segment(1));
         bytes[block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES].fill(0);
         copy.tamper(&segment(1), bytes);
-        assert!(matches!(refusal(&copy), WalError::Corrupt { .. }));
+        std::assert_matches!(refusal(&copy), WalError::Corrupt { .. });
     }
 }
 
@@ -221,9 +221,9 @@ fn a_missing_segment_is_never_skipped() {
     // The first segment is missing, and no snapshot covers it.
     let (disk, _) = small_log();
     disk.lose(&segment(1));
-    assert!(matches!(refusal(&disk), WalError::Missing { path } if path.ends_with(segment(1))));
+    std::assert_matches!(refusal(&disk), WalError::Missing { path } if path.ends_with(segment(1)));
     disk.lose(&segment(2));
-    assert!(matches!(refusal(&disk), WalError::Missing { path } if path.ends_with(segment(1))));
+    std::assert_matches!(refusal(&disk), WalError::Missing { path } if path.ends_with(segment(1)));
 }
 
 #[test]
@@ -231,14 +231,14 @@ fn a_missing_or_damaged_identity_is_not_taken_for_a_first_boot() {
     let (disk, _) = small_log();
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.lose("identity");
-    assert!(matches!(refusal(&copy), WalError::Missing { path } if path.ends_with("identity")));
+    std::assert_matches!(refusal(&copy), WalError::Missing { path } if path.ends_with("identity"));
     // Not even when only the first, nearly empty segment is left.
     copy.lose(&segment(2));
-    assert!(matches!(refusal(&copy), WalError::Missing { .. }));
+    std::assert_matches!(refusal(&copy), WalError::Missing { .. });
     for contents in [&b""[..], b"kvorum identity 1\n"] {
         let copy = disk.after_power_cut(Loss::All, 0);
         copy.tamper("identity", contents.to_vec());
-        assert!(matches!(refusal(&copy), WalError::IdentityDamaged { .. }));
+        std::assert_matches!(refusal(&copy), WalError::IdentityDamaged { .. });
     }
 }
 
@@ -248,7 +248,7 @@ fn another_nodes_or_clusters_directory_is_refused() {
     let mut other = small();
     other.identity.node = NodeId(2);
     let error = wal::open(disk.handle(), other, &mut Replayed::default()).err().unwrap();
-    assert!(matches!(error, WalError::OtherNode { .. }));
+    std::assert_matches!(error, WalError::OtherNode { .. });
     assert!(error.to_string().contains("start with --id 1"), "{error}");
     let other = WalConfig { cluster: Some(ClusterId(7)), ..small() };
     let error = wal::open(disk.handle(), other, &mut Replayed::default()).err().unwrap();
@@ -263,7 +263,7 @@ fn a_foreign_segment_is_refused() {
     // A copy under the next name.
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper(&segment(3), copy.contents(&segment(2)));
-    assert!(matches!(refusal(&copy), WalError::ForeignSegment { .. }));
+    std::assert_matches!(refusal(&copy), WalError::ForeignSegment { .. });
     // The same segment of another incarnation of this node.
     let mut other = small();
     other.identity.incarnation += 1;
@@ -271,14 +271,14 @@ fn a_foreign_segment_is_refused() {
     wal::open(foreign.handle(), other, &mut Replayed::default()).unwrap();
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper(&segment(1), foreign.contents(&segment(1)));
-    assert!(matches!(refusal(&copy), WalError::ForeignSegment { .. }));
+    std::assert_matches!(refusal(&copy), WalError::ForeignSegment { .. });
     // A foreign file with a segment's name, and an invalid segment name.
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper(&segment(3), b"Dear diary".repeat(1000));
-    assert!(matches!(refusal(&copy), WalError::Corrupt { fault: Fault::SegmentHeader, .. }));
+    std::assert_matches!(refusal(&copy), WalError::Corrupt { fault: Fault::SegmentHeader, .. });
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper("segment-1.log", Vec::new());
-    assert!(matches!(refusal(&copy), WalError::MalformedName { .. }));
+    std::assert_matches!(refusal(&copy), WalError::MalformedName { .. });
 }
 
 #[test]

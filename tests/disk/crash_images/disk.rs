@@ -194,7 +194,7 @@ fn a_failed_write_or_sync_of_the_log_stops_it_for_good_and_loses_nothing() {
                     log.sync(&mut journal).err()
                 });
                 assert!(matches!(failed, Some(WalError::Io { .. })), "{failed:?}");
-                assert!(matches!(log.writer.sync(), Err(WalError::Stopped)));
+                std::assert_matches!(log.writer.sync(), Err(WalError::Stopped));
                 drop(log);
                 check_recovers(&disk, &journal, |disk| disk.after_power_cut(Loss::All, 0));
             }

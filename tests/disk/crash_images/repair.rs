@@ -98,7 +98,7 @@ fn a_lost_segment_is_dropped_with_all_later_ones() {
     for sequence in 1..=2 {
         let copy = disk.after_power_cut(Loss::All, 0);
         copy.lose(&segment(sequence));
-        assert!(matches!(read(&copy), Err(WalError::Missing { .. })));
+        std::assert_matches!(read(&copy), Err(WalError::Missing { .. }));
         let lsn = check_repaired(&journal, repair(&copy).unwrap().unwrap());
         assert_eq!(lsn == Lsn(1), sequence == 1, "without the first nothing is left");
     }
@@ -106,12 +106,12 @@ fn a_lost_segment_is_dropped_with_all_later_ones() {
     let copy = disk.after_power_cut(Loss::All, 0);
     assert!(copy.handle().list().unwrap().contains(&segment(4)), "a spare");
     copy.lose(&segment(3));
-    assert!(matches!(repair(&copy), Err(WalError::EndLost { .. })));
+    std::assert_matches!(repair(&copy), Err(WalError::EndLost { .. }));
     let copy = disk.after_power_cut(Loss::All, 0);
     let bytes = copy.contents(&segment(3));
     let used = bytes.chunks(BLOCK_BYTES).rposition(|block| block[..4] == *b"KVR1").unwrap() + 1;
     copy.tamper(&segment(3), bytes[..used * BLOCK_BYTES].to_vec());
-    assert!(matches!(repair(&copy), Err(WalError::EndLost { .. })));
+    std::assert_matches!(repair(&copy), Err(WalError::EndLost { .. }));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn a_repair_order_of_another_directory_is_not_executed() {
         let mut bytes = order.clone();
         bytes[change] ^= 1;
         copy.tamper("repair", bytes);
-        assert!(matches!(read(&copy), Err(WalError::PlanDamaged { .. })));
+        std::assert_matches!(read(&copy), Err(WalError::PlanDamaged { .. }));
     }
 }
 
@@ -231,7 +231,7 @@ mod slow {
                         check_repaired(&journal, read_back);
                         // The repaired log behaves like any other.
                         let (facts, _) = read(&damaged).unwrap();
-                        assert!(matches!(facts.last_key_value(), Some((_, Fact::Repair(_)))));
+                        std::assert_matches!(facts.last_key_value(), Some((_, Fact::Repair(_))));
                         repaired += step;
                     }
                     Err(WalError::EndLost { .. }) => {

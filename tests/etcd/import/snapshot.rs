@@ -64,7 +64,7 @@ fn a_key_without_its_lease_is_kept() {
         file[at + 7] = 8;
     }
     assert_exit(import(&kvorum, &file, &[]), 0, "the lease of the key \"key\" is missing");
-    assert!(matches!(all_keys(&kvorum.client(1))[..], [KeyValue { lease: 0, .. }]));
+    std::assert_matches!(all_keys(&kvorum.client(1))[..], [KeyValue { lease: 0, .. }]);
 }
 
 mod slow {

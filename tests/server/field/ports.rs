@@ -241,7 +241,7 @@ mod slow {
         let mut rest = &replies[PREFACE.len()..];
         for _ in 0..REQUESTS {
             let (frame, length) = decode_response(rest).expect("sound").expect("all replies come");
-            assert!(matches!(frame.response, Response::Value { .. }));
+            std::assert_matches!(frame.response, Response::Value { .. });
             rest = &rest[length..];
         }
     }

@@ -255,7 +255,7 @@ fn lists_may_differ_while_they_change() {
         [newer, introduction_of(2, 2)]
     };
     let list = members(&[1, 2, 3]);
-    assert!(matches!(meet(both(9), [None, None], &list), Outcome::Met { .. }));
+    std::assert_matches!(meet(both(9), [None, None], &list), Outcome::Met { .. });
     for (at, reason) in [(7, Reason::NotMember), (8, Reason::Members)] {
         match meet(both(at), [None, None], &list) {
             Outcome::AcceptorRefuses(said, _) => assert_eq!(said, reason),
@@ -316,7 +316,7 @@ fn a_proof_from_another_handshake_is_rejected() {
     let list = members(&[1, 2, 3]);
     assert_eq!(acceptor.receive(&hello, &list, &mut out), Ok(Step::Wait));
     let replayed = acceptor.receive(&proof, &list, &mut out);
-    assert!(matches!(replayed, Err(Failure::Refuses(Rejection { reason: Reason::Secret, .. }))));
+    std::assert_matches!(replayed, Err(Failure::Refuses(Rejection { reason: Reason::Secret, .. })));
 }
 
 #[test]
