@@ -18,6 +18,7 @@
 //! All of this trades memory for latency. [`save_memory`] disables it in small containers.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -69,11 +70,8 @@ const QUIET_CPU_TIME: Duration = Duration::from_millis(50);
 /// An idle process looks for full pages only after one in this many purges, including the first.
 const QUIET_PURGES_PER_PASS: u64 = 10;
 
-/// `mi_option_purge_delay` of mimalloc.h, in milliseconds; the crate has no name for it.
-const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
-
 /// How long freed memory is kept after [`save_memory`]: long enough for the next batch to reuse it.
-const SAVING_PURGE_DELAY_MS: std::ffi::c_long = 10;
+const SAVING_PURGE_DELAY_MS: c_long = 10;
 
 /// Such a block is purged at once. Its space seldom fits the next one, so the copies of a few large
 /// values would otherwise fill a container.
@@ -244,8 +242,7 @@ impl Collapser {
 /// kernel almost immediately. Must be called before [`start`].
 pub fn save_memory() {
     IS_SAVING.store(true, Relaxed);
-    // SAFETY: this stores one integer, and concurrent readers accept any value.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SAVING_PURGE_DELAY_MS) };
+    configure(SAVING_PURGE_DELAY_MS);
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         log::warn!("cannot turn off huge pages: {error}; the node needs more memory");
     }
@@ -263,9 +260,7 @@ pub fn start() {
         spawn(purge);
         return;
     }
-    let delay_ms = (2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute");
-    // SAFETY: this stores one integer, and concurrent readers accept any value.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) };
+    configure((2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute"));
     // Memory freed earlier would otherwise be purged after a second, in an arbitrary thread.
     release_free_memory();
     touch(TOP.load(Relaxed) + 1);
@@ -273,6 +268,27 @@ pub fn start() {
     CORE.store(sched_getcpu(), Relaxed);
     if let Some(thread) = spawn(maintain) {
         drop(TENDER.set(thread));
+    }
+}
+
+/// Sets the options of mimalloc. Its environment variables take precedence.
+fn configure(purge_delay_ms: c_long) {
+    use libmimalloc_sys as sys;
+    const TIB_IN_KIB: c_long = 1 << 30;
+    let options = [
+        (sys::mi_option_purge_delay, purge_delay_ms),
+        (sys::mi_option_arena_purge_mult, 1),
+        // By default, free ranges that are smaller than a huge page would stay resident.
+        (sys::mi_option_allow_thp, 1),
+        // The background thread purges large blocks, not the thread that frees them.
+        (sys::mi_option_arena_purge_immediate_size, TIB_IN_KIB),
+        // A growing block stays in its arena. A mapping of its own would count as the top of the
+        // heap, and take twice the address space.
+        (sys::mi_option_remap_threshold, 0),
+    ];
+    for (option, value) in options {
+        // SAFETY: this stores one integer, and concurrent readers accept any value.
+        unsafe { sys::mi_option_set_default(option, value) };
     }
 }
 
@@ -431,9 +447,30 @@ mod tests {
     }
 
     #[test]
-    fn the_option_is_that_of_the_purge_delay() {
-        // SAFETY: it only reads. No other option of mimalloc is a second by default.
-        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, 1000);
+    fn freed_blocks_stay_resident_until_a_purge_whatever_their_size() {
+        configure(3_600_000);
+        for bytes in [PAGE_BYTES / 2, 3 * HUGE_BLOCK_BYTES] {
+            let layout = Layout::array::<u8>(bytes).unwrap();
+            // SAFETY: the size is not zero, and each block is written within it and freed once.
+            unsafe {
+                let [before, block, after] = [(); 3].map(|()| MiMalloc.alloc(layout));
+                block.write_bytes(1, bytes);
+                let middle = block.addr() + bytes / 2;
+                MiMalloc.dealloc(block, layout);
+                assert!(is_resident(middle), "{bytes}");
+                release_free_memory();
+                assert!(!is_resident(middle), "{bytes}");
+                [before, after].into_iter().for_each(|it| MiMalloc.dealloc(it, layout));
+            }
+        }
+    }
+
+    fn is_resident(address: usize) -> bool {
+        let start = address - address % rustix::param::page_size();
+        let mut state = 0;
+        // SAFETY: the call writes one byte for the one page.
+        unsafe { libc::mincore(std::ptr::without_provenance_mut(start), 1, &raw mut state) };
+        state & 1 != 0
     }
 
     #[test]
