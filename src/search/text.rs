@@ -95,10 +95,9 @@ impl Language {
 
     pub fn parse(name: &[u8]) -> Result<Language> {
         use Algorithm::*;
-        // The library's Greek stemmer panics on some words, such as "βαρονταθετε".
-        const ALL: [Algorithm; 17] = [
-            Arabic, Danish, Dutch, English, Finnish, French, German, Hungarian, Italian, Norwegian,
-            Portuguese, Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
+        const ALL: [Algorithm; 18] = [
+            Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, Italian,
+            Norwegian, Portuguese, Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
         ];
         let mut all = ALL.into_iter().map(Language);
         match all.find(|it| it.name().as_bytes().eq_ignore_ascii_case(name)) {
@@ -297,13 +296,14 @@ mod stemmer_tests {
     /// A panic of the stemmer would end every node that indexes the document.
     #[test]
     fn no_stemmer_panics_on_chains_of_endings() {
-        const ENDINGS: [(&str, &str); 4] = [
+        const ENDINGS: [(&str, &str); 5] = [
             (
                 "danish dutch english finnish french german hungarian italian norwegian portuguese \
                  romanian spanish swedish turkish",
                 "a e i o u y s n t r l é ä ö ü ı ă ő ß ç ' en er ing \
                  heid ment ação ssa ler nak lor",
             ),
+            ("greek", "α β ρ ε ι ο σ ς θ ά βαρ οντα ετε αμε ιζα ηθ ουν αγαμε εστε ηκα"),
             ("russian", "а е и ё н с ь й ся ая ость вши ейш нн ами"),
             ("arabic", "ا و ف ب ل ك ن ت ة ه أ آ ـ ّ ال لل ها ات ون است ﻻ"),
             ("tamil", "அ எ வ க ம ன ய ் ு ி ை ா கள் ில் ும் க்க ந்த வெ"),

@@ -104,7 +104,8 @@ fn an_index_stems_in_its_language_from_cluster_version_11_on() {
         HSET k t Häuser
         FT.SEARCH i Hauses HIGHLIGHT -> *3 :1 k *2 t <b>Häuser</b>
         FT.SEARCH i Häusern NOCONTENT LANGUAGE english -> *1 :0
-        FT.SEARCH i βαρονταθετε LANGUAGE greek -> -ERR the LANGUAGE greek is not supported...
+        FT.SEARCH i βαρονταθετε LANGUAGE greek -> *1 :0
+        FT.SEARCH i Hauses LANGUAGE hindi -> -ERR the LANGUAGE hindi is not supported...
         FT.CREATE j LANGUAGE chinese SCHEMA t TEXT \
             -> -ERR the LANGUAGE chinese is not supported...",
     );
