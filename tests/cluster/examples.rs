@@ -9,7 +9,7 @@ use crate::support::server::built;
 
 /// Cargo builds the examples with the tests.
 fn example(name: &str) -> PathBuf {
-    let example = built("examples").join(name);
+    let example = built(&format!("examples/{name}"));
     assert!(example.is_file(), "{example:?} is missing: cargo build --examples --profile test");
     example
 }

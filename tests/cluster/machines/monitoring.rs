@@ -59,7 +59,7 @@ fn a_machine_with_another_secret_is_named_until_it_reloads_the_right_one() {
 fn a_machine_that_its_cluster_secret_cuts_off_is_named() {
     let mut machines = Machines::start(3, "--groups 1");
     machines.terminate(3);
-    // The others would reload a change of their file.
+    // The running machines would reload a changed secret file.
     machines.secret_file.set_extension("wrong");
     fs::write(&machines.secret_file, "wrong".repeat(8)).unwrap();
     fs::set_permissions(&machines.secret_file, Permissions::from_mode(0o600)).unwrap();

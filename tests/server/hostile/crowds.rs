@@ -120,7 +120,7 @@ fn the_clients_of_one_port_leave_the_spare_descriptor_for_another() {
     assert_few_are_served(&mut crowd, "VALUE v");
     let mut late = Raw::connect(&http);
     late.send_if_possible(b"GET /metrics HTTP/1.0\r\n\r\n");
-    // It is rejected or served, but does not wait.
+    // The client is rejected or served, but does not wait.
     assert!(late.line().is_none_or(|line| line.starts_with("HTTP/")));
 }
 
