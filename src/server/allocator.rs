@@ -77,6 +77,9 @@ const SAVING_PURGE_DELAY_MS: c_long = 10;
 /// values would otherwise fill a container.
 const HUGE_BLOCK_BYTES: usize = 16 << 20;
 
+/// No block is this large.
+const NEVER_BYTES: usize = 1 << 40;
+
 static IS_SAVING: AtomicBool = AtomicBool::new(false);
 
 static IS_PURGE_DUE: AtomicBool = AtomicBool::new(false);
@@ -242,7 +245,7 @@ impl Collapser {
 /// kernel almost immediately. Must be called before [`start`].
 pub fn save_memory() {
     IS_SAVING.store(true, Relaxed);
-    configure(SAVING_PURGE_DELAY_MS);
+    configure(SAVING_PURGE_DELAY_MS, HUGE_BLOCK_BYTES);
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         log::warn!("cannot turn off huge pages: {error}; the node needs more memory");
     }
@@ -260,7 +263,8 @@ pub fn start() {
         spawn(purge);
         return;
     }
-    configure((2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute"));
+    // The background thread purges, even after a huge block is freed.
+    configure((2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute"), NEVER_BYTES);
     // Memory freed earlier would otherwise be purged after a second, in an arbitrary thread.
     release_free_memory();
     touch(TOP.load(Relaxed) + 1);
@@ -271,17 +275,18 @@ pub fn start() {
     }
 }
 
-/// Sets the options of mimalloc. Its environment variables take precedence.
-fn configure(purge_delay_ms: c_long) {
+/// Sets the options of mimalloc; its environment variables take precedence. A block of at least
+/// `immediate_bytes` is purged by the thread that frees it.
+fn configure(purge_delay_ms: c_long, immediate_bytes: usize) {
     use libmimalloc_sys as sys;
-    const TIB_IN_KIB: c_long = 1 << 30;
+    let immediate_kib = c_long::try_from(immediate_bytes >> 10).expect("it is a constant");
     let options = [
         (sys::mi_option_purge_delay, purge_delay_ms),
+        // By default, an arena waits four times that delay.
         (sys::mi_option_arena_purge_mult, 1),
         // By default, free ranges that are smaller than a huge page would stay resident.
         (sys::mi_option_allow_thp, 1),
-        // The background thread purges large blocks, not the thread that frees them.
-        (sys::mi_option_arena_purge_immediate_size, TIB_IN_KIB),
+        (sys::mi_option_arena_purge_immediate_size, immediate_kib),
         // A growing block stays in its arena. A mapping of its own would count as the top of the
         // heap, and take twice the address space.
         (sys::mi_option_remap_threshold, 0),
@@ -446,9 +451,26 @@ mod tests {
         assert_eq!((0..=72).filter(is_due).collect::<Vec<_>>(), [30, 60, 71, 72]);
     }
 
+    /// One test, because all threads share the arena.
     #[test]
-    fn freed_blocks_stay_resident_until_a_purge_whatever_their_size() {
-        configure(3_600_000);
+    fn the_options_of_mimalloc_take_effect() {
+        configure(3_600_000, NEVER_BYTES);
+        assert_a_growing_block_stays_in_its_arena();
+        assert_freed_blocks_stay_resident_until_a_purge();
+    }
+
+    fn assert_a_growing_block_stays_in_its_arena() {
+        let [small, large] = [1, 4].map(|it| Layout::array::<u8>(it * HUGE_BLOCK_BYTES).unwrap());
+        // SAFETY: the sizes are not zero, and the block is freed once, with its last size.
+        unsafe {
+            let first = MiMalloc.alloc(small);
+            let grown = MiMalloc.realloc(first, small, large.size());
+            assert!(grown.addr().wrapping_sub(first.addr()) < 256 << 20, "{first:?} {grown:?}");
+            MiMalloc.dealloc(grown, large);
+        }
+    }
+
+    fn assert_freed_blocks_stay_resident_until_a_purge() {
         for bytes in [PAGE_BYTES / 2, 3 * HUGE_BLOCK_BYTES] {
             let layout = Layout::array::<u8>(bytes).unwrap();
             // SAFETY: the size is not zero, and each block is written within it and freed once.
