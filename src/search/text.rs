@@ -14,11 +14,22 @@ pub const STEMMED_BYTES_MIN: usize = 4;
 const WORD_BYTES_MAX: usize = 1024;
 
 /// Converts to lower case. Invalid UTF-8 changes only in its ASCII letters.
+pub fn lower(text: &[u8]) -> Cow<'_, [u8]> {
+    lower_with(text, |letter| letter)
+}
+
+/// Like [`lower`], and gives the Greek sigma one form, as its capital has. This is for words; tags
+/// and sort keys appear in replies, so they keep their spelling.
 pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
+    lower_with(text, |letter| if letter == 'ς' { 'σ' } else { letter })
+}
+
+fn lower_with(text: &[u8], map: impl Fn(char) -> char) -> Cow<'_, [u8]> {
     if text.iter().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase()) {
         return text.into();
     }
-    let lower = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase)).into();
+    let lower =
+        |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase).map(&map)).into();
     str::from_utf8(text).map_or_else(|_| text.to_ascii_lowercase(), lower).into()
 }
 
@@ -110,11 +121,12 @@ impl Language {
         format!("{:?}", self.0).to_lowercase()
     }
 
-    /// Returns the stem, if it differs from the word.
+    /// Returns the stem, if it differs from the word. Some Greek words consist only of endings, and
+    /// would all share the empty stem.
     pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = str::from_utf8(word).ok().filter(|word| word.len() <= WORD_BYTES_MAX)?;
         let stem = Stemmer::create(self.0).stem(word);
-        (stem != word).then(|| stem.into_owned().into())
+        (!stem.is_empty() && stem != word).then(|| stem.into_owned().into())
     }
 }
 

@@ -84,7 +84,7 @@ impl Extract {
                 let key = if field.has(Flag::Unnormalized) {
                     string.clone()
                 } else {
-                    text::fold(&string)
+                    text::lower(&string)
                 };
                 self.term(Slot::SORT_KEY.of(field), &key, 0, 1.0)?;
             }
@@ -116,7 +116,7 @@ impl Extract {
                 let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
                 for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
                     let tag =
-                        if field.has(Flag::CaseSensitive) { tag.into() } else { text::fold(tag) };
+                        if field.has(Flag::CaseSensitive) { tag.into() } else { text::lower(tag) };
                     self.term(Slot::TAG.of(field), &tag, 0, 1.0)?;
                 }
             }

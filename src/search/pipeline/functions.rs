@@ -10,7 +10,7 @@ use memchr::memmem;
 
 use crate::Result;
 use crate::geo::Point;
-use crate::text::fold;
+use crate::text::lower;
 use crate::value::Value;
 
 pub type Function = fn(&[Value<'_>]) -> Result<Value<'static>>;
@@ -48,7 +48,7 @@ pub fn find(name: &str) -> Option<(RangeInclusive<usize>, Function)> {
         "parsetime" => (2..=2, |all| Ok(parse_time(all).map_or(Value::Null, Value::from))),
         "to_number" => (1..=1, |all| numeric(&all[0]).map(Value::from)),
         "to_str" => (1..=1, |all| of_texts(all, |it, _| it.to_vec().into())),
-        "lower" => (1..=1, |all| of_texts(all, |it, _| fold(it).into_owned().into())),
+        "lower" => (1..=1, |all| of_texts(all, |it, _| lower(it).into_owned().into())),
         "upper" => (1..=1, |all| {
             of_texts(all, |it, _| String::from_utf8_lossy(it).to_uppercase().into_bytes().into())
         }),

@@ -5,7 +5,7 @@ use super::{Mask, Node, Proximity};
 use crate::geo::Circle;
 use crate::index::Slot;
 use crate::schema::{Field, FieldKind, Flag};
-use crate::text::{Form, fold};
+use crate::text::{Form, lower};
 use crate::words::{Scanner, Words, converted, number, parse, unescape};
 use crate::{Result, shown, unsupported};
 
@@ -102,7 +102,7 @@ impl Parser<'_> {
             self.count_operand()?;
             let (mut text, form) = self.tag()?;
             if field.is_some_and(|field| !field.has(Flag::CaseSensitive)) {
-                text = fold(&text).into();
+                text = lower(&text).into();
             }
             any.push(match (field, form) {
                 (None, _) => Node::Nothing,

@@ -97,6 +97,24 @@ fn a_filter_selects_the_documents_as_they_change() {
 }
 
 #[test]
+fn greek_words_match_by_their_stem_and_in_any_case() {
+    expect(
+        &mut Node::new(),
+        "FT.CREATE i LANGUAGE greek SCHEMA t TEXT g TAG -> +OK
+        HSET people t ανθρώπων
+        HSET web t ιστός
+        HSET until t έως
+        HSET street t ΟΔΟΣ g οδος
+        FT.SEARCH i ΑΝΘΡΩΠΟΣ NOCONTENT -> *2 :1 people
+        FT.SEARCH i ιστός NOCONTENT -> *2 :1 web
+        FT.SEARCH i οδος NOCONTENT VERBATIM -> *2 :1 street
+        FT.SEARCH i *δος NOCONTENT -> *2 :1 street
+        FT.TAGVALS i g -> *1 οδος
+        FT.SEARCH i βαρονταθετε -> *1 :0",
+    );
+}
+
+#[test]
 fn an_index_stems_in_its_language_from_cluster_version_11_on() {
     expect(
         &mut Node::new(),
@@ -104,7 +122,6 @@ fn an_index_stems_in_its_language_from_cluster_version_11_on() {
         HSET k t Häuser
         FT.SEARCH i Hauses HIGHLIGHT -> *3 :1 k *2 t <b>Häuser</b>
         FT.SEARCH i Häusern NOCONTENT LANGUAGE english -> *1 :0
-        FT.SEARCH i βαρονταθετε LANGUAGE greek -> *1 :0
         FT.SEARCH i Hauses LANGUAGE hindi -> -ERR the LANGUAGE hindi is not supported...
         FT.CREATE j LANGUAGE chinese SCHEMA t TEXT \
             -> -ERR the LANGUAGE chinese is not supported...",
