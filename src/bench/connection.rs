@@ -30,6 +30,8 @@ const INPUT_BYTES: usize = 256 << 10;
 /// Requests are sent in portions of this size, while they are still in the CPU cache.
 const PORTION_BYTES: usize = 128 << 10;
 
+const USE_RESP: &str = "for Redis, use --protocol resp or --beside-protocol resp";
+
 /// A blocking socket.
 type Waiting = Stream<std::net::TcpStream>;
 
@@ -401,9 +403,9 @@ fn greet(stream: &mut Waiting, home: &Home) -> io::Result<String> {
 
 fn no_introduction(failure: client::Failure) -> io::Error {
     match failure {
-        client::Failure::Preface(PrefaceError::NotKvorum) => io::Error::other(format!(
-            "{failure}; for Redis, use --protocol resp or --beside-protocol resp"
-        )),
+        client::Failure::Preface(PrefaceError::NotKvorum) => {
+            io::Error::other(format!("{failure}; {USE_RESP}"))
+        }
         failure => io::Error::other(failure),
     }
 }
@@ -412,13 +414,22 @@ fn no_introduction(failure: client::Failure) -> io::Error {
 fn greet_in_text(stream: &mut Waiting, home: &Home) -> io::Result<String> {
     if let Some(login) = home.login() {
         let words = format!("AUTH {} {}\n", login.user(), login.password());
-        expect_ok(&ask_for_line(stream, words.as_bytes())?, "OK")?;
+        expect_ok(&ask_in_text(stream, words.as_bytes())?, "OK")?;
     }
-    let line = ask_for_line(stream, b"MEMBERS\n")?;
+    let line = ask_in_text(stream, b"MEMBERS\n")?;
     match line.strip_prefix("MEMBERS ") {
         Some(members) => Ok(members.trim_end().to_owned()),
         None => Err(io::Error::other(line.trim_end().to_owned())),
     }
+}
+
+/// Like [`ask_for_line`], but fails if the reply is in RESP.
+fn ask_in_text(stream: &mut Waiting, asked: &[u8]) -> io::Result<String> {
+    let line = ask_for_line(stream, asked)?;
+    if line.starts_with(['+', '-']) {
+        return Err(io::Error::other(format!("this is not the kvorum text protocol; {USE_RESP}")));
+    }
+    Ok(line)
 }
 
 /// Authenticates if needed, and sends a PING to complete the TLS handshake.

@@ -430,9 +430,11 @@ fn a_server_without_the_binary_protocol_may_be_a_redis() {
             let _ = stream.read_to_end(&mut Vec::new());
         }
     });
-    let server = Server { protocol: Protocol::Binary, address, store: Store::default() };
-    let error = server.measure("--get=1").unwrap_err().to_string();
-    assert!(error.contains("for Redis, use --protocol resp"), "{error}");
+    for protocol in [Protocol::Binary, Protocol::Text] {
+        let server = Server { protocol, address, store: Store::default() };
+        let error = server.measure("--get=1").unwrap_err().to_string();
+        assert!(error.contains("for Redis, use --protocol resp"), "{error}");
+    }
 }
 
 #[test]
