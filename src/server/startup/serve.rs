@@ -237,9 +237,10 @@ fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
         return connections_max;
     }
     let served = reached.saturating_sub(reserved).max(1);
+    let noun = if served == 1 { "connection" } else { "connections" };
     log::warn!(
         "--connections-max {connections_max} needs {wanted} file descriptors, but the limit is \
-         {reached} (ulimit -n); accepting at most {served} connections"
+         {reached} (ulimit -n); accepting at most {served} {noun}"
     );
     usize::try_from(served).unwrap_or(connections_max)
 }
