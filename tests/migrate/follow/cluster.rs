@@ -117,6 +117,8 @@ mod slow {
         load_library(target, "library");
         run(target, "RENAME {a}2 {b}3; MSET a 1 b 2 c 3 d 4");
         first.wait_for("GET b", "2");
+        // A promoted node whose only key is absent from kvorum would count as another Redis.
+        second.wait_for("EXISTS {a}2", "0");
         replica.run("CLUSTER FAILOVER");
         first.wait_for("CLUSTER NODES", &format!("slave {}", id(&replica)));
         run(target, "SET a promoted");
