@@ -111,10 +111,10 @@ pub fn put_info(
             ),
         ];
         all.extend(statistics(index, facts));
-        if schema.has_own_stopwords {
+        if let Some(stopwords) = &schema.own_stopwords {
             all.push((
                 "stopwords_list",
-                Item::List(schema.stopwords.iter().cloned().map(Item::Bulk).collect()),
+                Item::List(stopwords.iter().cloned().map(Item::Bulk).collect()),
             ));
         }
         all.extend(index.failures.last().map(errors));

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::{
 use crate::codes::Codes;
 use crate::content::{Content, Place};
 use crate::filter::Filter;
-use crate::text::{Language, fold};
+use crate::text::{Language, fold, lower};
 use crate::value::Value;
 use crate::vector::{Element, Metric, Space};
 use crate::words::Words;
@@ -61,7 +61,8 @@ pub struct Schema {
     pub(crate) language: Language,
     pub(crate) score: f64,
     pub(crate) stopwords: BTreeSet<Vec<u8>>,
-    pub(crate) has_own_stopwords: bool,
+    /// The argument of `STOPWORDS`, in lower case but not folded, for replies.
+    pub(crate) own_stopwords: Option<BTreeSet<Vec<u8>>>,
     /// The options that only save memory in Redis.
     pub(crate) tuning: Vec<String>,
     pub(crate) fields: Vec<Field>,
@@ -158,7 +159,7 @@ impl Schema {
             language: Language::ENGLISH,
             score: 1.0,
             stopwords: STOPWORDS.split(' ').map(Vec::from).collect(),
-            has_own_stopwords: false,
+            own_stopwords: None,
             skips_initial_scan: false,
             tuning: Vec::new(),
             fields: Vec::new(),
@@ -184,8 +185,11 @@ impl Schema {
                 _ => fail!("Invalid score"),
             },
             "STOPWORDS" => {
-                self.stopwords = words.list(option)?.0.iter().map(|it| fold(it).into()).collect();
-                self.has_own_stopwords = true;
+                let own = BTreeSet::from_iter(
+                    words.list(option)?.0.iter().map(|it| lower(it).into_owned()),
+                );
+                self.stopwords = own.iter().map(|it| fold(it).into()).collect();
+                self.own_stopwords = Some(own);
             }
             "LANGUAGE" if rules.has_index_filters => {
                 self.language = Language::parse(words.value(option)?)?
@@ -304,7 +308,7 @@ impl Schema {
         self.fields.sort_by(|one, other| one.name.cmp(&other.name));
         self.prefixes.sort();
         self.score = f64::from(self.score as f32);
-        self.has_own_stopwords = false;
+        self.own_stopwords = None;
         if self.fields.iter().all(|field| field.mask() == 0) {
             self.stopwords.clear();
         }

@@ -115,6 +115,19 @@ fn greek_words_match_by_their_stem_and_in_any_case() {
 }
 
 #[test]
+fn a_stop_word_keeps_its_final_sigma_and_matches_its_capitals() {
+    let mut node = Node::new();
+    expect(
+        &mut node,
+        "FT.CREATE i STOPWORDS 1 της SCHEMA t TEXT -> +OK
+        HSET k t οδος
+        FT.SEARCH i `ΟΔΟΣ ΤΗΣ` NOCONTENT -> *2 :1 k",
+    );
+    let info = node.ask("FT.INFO i");
+    assert!(info.contains("stopwords_list *1 της"), "{info}");
+}
+
+#[test]
 fn an_index_stems_in_its_language_from_cluster_version_11_on() {
     expect(
         &mut Node::new(),
