@@ -45,8 +45,11 @@ pub const RELEASE_0_1_4: u16 = 10;
 /// All changes of release 0.1.5.
 pub const RELEASE_0_1_5: u16 = 11;
 
+/// All changes of release 0.1.6.
+pub const RELEASE_0_1_6: u16 = 12;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = RELEASE_0_1_5;
+pub const NEWEST: u16 = RELEASE_0_1_6;
 
 /// Each release, with the highest version that it supports.
 pub const RELEASES: &[(&str, u16)] = &[
@@ -56,6 +59,7 @@ pub const RELEASES: &[(&str, u16)] = &[
     ("0.1.3", RELEASE_0_1_3),
     ("0.1.4", RELEASE_0_1_4),
     ("0.1.5", RELEASE_0_1_5),
+    ("0.1.6", RELEASE_0_1_6),
 ];
 
 /// Defines [`Rules`] from a list of versions, each with the rules that hold from it on.
@@ -281,6 +285,14 @@ rules! {
         /// A log can start beyond its snapshot, with entries that it goes on to truncate.
         drops_truncated_segments,
     }
+    RELEASE_0_1_6 {
+        /// `EXEC` fails if a watched key was missing, and has been created and deleted since.
+        watch_detects_passing_keys,
+        /// A key that a script stores with an expiry time in the past does not exist.
+        scripts_drop_expired_keys,
+        /// An index of key names is admitted like data, and dropped when it is unused.
+        admits_key_indexes,
+    }
 }
 
 impl Rules {
@@ -308,7 +320,7 @@ pub fn first_release(version: u16) -> Option<&'static str> {
 /// Lists the features that need a version above `held`, or returns "no feature".
 #[must_use]
 pub fn features_above(held: u16) -> String {
-    const FEATURES: [(u16, &str); 10] = [
+    const FEATURES: [(u16, &str); 11] = [
         (COMMANDS, "all writes but SET, MSET and DEL"),
         (COUNTED_LOOPS, "permission checks in scripts"),
         (HARDENED, "lease owners, replicated settings"),
@@ -343,6 +355,7 @@ pub fn features_above(held: u16) -> String {
              XREAD, XREADGROUP and ZSCAN, \
              elements over 16 MiB, INFO and WAIT in scripts",
         ),
+        (RELEASE_0_1_6, "WATCH of a key that is created and deleted again"),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

@@ -213,7 +213,7 @@ enum Command {
     /// A running server is also `silent` if authentication or the TLS handshake fails. Standard
     /// error has the cause.
     ///
-    /// The column `version` shows the release and the cluster version, such as 0.1.5/11.
+    /// The column `version` shows the release and the cluster version, such as 0.1.6/12.
     #[command(after_long_help = examples(&[
         "status -u db1,db2,db3 --tls-ca-cert-file ca.crt --user admin",
     ]))]

@@ -12,8 +12,8 @@ pub struct SettingFlags {
     #[command(flatten)]
     pub base: ServeFlags,
 
-    /// Keep the cluster version at or below N, so that an upgrade can be undone; 10 allows going
-    /// back to release 0.1.4 [default: none]
+    /// Keep the cluster version at or below N, so that an upgrade can be undone; 11 allows going
+    /// back to release 0.1.5 [default: none]
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pub hold_cluster_version: Option<String>,
 
