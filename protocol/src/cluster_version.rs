@@ -292,6 +292,8 @@ rules! {
         scripts_drop_expired_keys,
         /// An index of key names is admitted like data, and dropped when it is unused.
         admits_key_indexes,
+        /// A transaction that starts with `PIPELINE` is an ordinary one.
+        retires_pipelines,
     }
 }
 
@@ -349,7 +351,7 @@ pub fn features_above(held: u16) -> String {
             RELEASE_0_1_5,
             "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
              filters with several matches, short floats, the count of PUBLISH in scripts, machine \
-             discard, writes at a follower in one round trip, pipelines of blocking commands, \
+             discard, writes at a follower in one round trip, \
              RESTORE from Redis 8.10 and Valkey 9.2, \
              INCREX, LMOVEM, BLMOVEM, SUNIONCARD, SDIFFCARD, XADD IDMP, the newer options of \
              XREAD, XREADGROUP and ZSCAN, \

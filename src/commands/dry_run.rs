@@ -9,7 +9,6 @@ use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::connection::CommandNumber;
 use crate::keyspace::KeyspaceMut;
-use crate::pipeline::Pipeline;
 use crate::run::{begin, holds, run_within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Reach, Role};
@@ -104,9 +103,8 @@ pub fn dry_run_class(op: &Op<'_>) -> Option<usize> {
             matches!(call.iter().next()?, b"etcd.txn" | b"etcd.delete").then_some(1)
         }
         Op::Call(call) => class_of(call),
-        // Its writes may have failed preconditions, or follow a command that blocks.
+        // Its writes may have failed preconditions.
         Op::Transaction(all) if all.checks().next().is_some() => Some(2),
-        Op::Transaction(all) if Pipeline::of(all, u16::MAX).is_some() => Some(3),
         Op::Transaction(all) => {
             all.calls(true).try_fold(0, |sum: usize, call| Some(sum.wrapping_add(class_of(call)?)))
         }
@@ -149,14 +147,6 @@ pub fn run_dry_transaction(
     args: &mut Args,
     out: &mut Vec<u8>,
 ) -> bool {
-    if let Some(pipeline) = Pipeline::of(transaction, keys.cluster_version()) {
-        let mut is_unchanged = true;
-        pipeline.run_each(out, |call, end, out| {
-            is_unchanged = run_call(keys, call, Handler::state, args, end, out);
-            is_unchanged
-        });
-        return is_unchanged;
-    }
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let is_unchanged = begin(transaction, holds, out).is_none_or(|(mut calls, end)| {
         calls.all(|call| run_call(keys, call, Handler::state, args, end, out))

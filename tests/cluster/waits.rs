@@ -38,7 +38,7 @@ fn batches(server: &Server) -> BTreeMap<String, usize> {
 }
 
 /// The beginnings of the commands that hold back the rest of a pipeline.
-const BARRIERS: [&str; 3] = [
+const BARRIERS: [&str; 4] = [
     // They change the connection.
     "asking auth client| hello multi monitor punsubscribe psubscribe quit read reset script|debug \
      shard|aware ssubscribe subscribe sunsubscribe unsubscribe",
@@ -46,6 +46,8 @@ const BARRIERS: [&str; 3] = [
     "acl| backup bg cluster| commandlog|reset config| debug export failover import latency|reset \
      migrate module| pfdebug pfselftest psync replconf replicaof restore-asking save sentinel| \
      shard| shutdown slaveof slowlog|reset sync",
+    // They may block.
+    "bl brpop bz",
     // They wait for an index.
     "ft._drop ft.aggregate ft.drop ft.info ft.search list",
 ];
@@ -83,12 +85,18 @@ mod long {
                 (Resp::connect(cluster.address(id)), &ports[id - 1]);
             let replies = rows.map(|(line, _)| ask(&mut client, line));
             assert!(rows.iter().zip(&replies).all(|it| it.1.starts_with(it.0.1)), "{replies:?}");
-            let replies = client.pipeline(&["RPOP none", "GET lock", "DEL none", POLL]);
-            assert_eq!(replies.concat(), "$-1 $1 a :0 $-1 ");
-            let mut raw = Raw::connect(memcached);
-            raw.send(b"delete none\r\ntouch none 9\r\nreplace none 0 0 1\r\nx\r\n");
-            raw.finish();
-            assert_eq!(raw.rest(), b"NOT_FOUND\r\nNOT_FOUND\r\nNOT_STORED\r\n");
+            let replies = client.pipeline(&["MULTI", "RPOP none", "GET lock", POLL, "EXEC"]);
+            assert_eq!(replies[4], "*3 $-1 $1 a $-1 ");
+            for (request, reply) in [
+                ("delete none\r\n", "NOT_FOUND\r\n"),
+                ("touch none 9\r\n", "NOT_FOUND\r\n"),
+                ("replace none 0 0 1\r\nx\r\n", "NOT_STORED\r\n"),
+            ] {
+                let mut raw = Raw::connect(memcached);
+                raw.send(request.as_bytes());
+                raw.finish();
+                assert_eq!(raw.rest(), reply.as_bytes());
+            }
             let txn = r#"{"compare":[{"key":"YQ==","target":"VERSION","version":"7"}],
             "success":[{"request_put":{"key":"YQ=="}}]}"#;
             let answer = try_send(etcd, "POST /v3/kv/txn HTTP/1.1\r\n", txn).unwrap();
@@ -114,7 +122,7 @@ mod long {
             (&["INCR n"], [0, 1]),
             (&["BLPOP jobs 0"], [0, 1]),
             (&["XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS stream >"], [0, 1]),
-            (&["INCR n", "TIME", "BLPOP jobs 0", "INCR n"], [0, 1]),
+            (&["INCR n", "TIME", "LPOP jobs", "INCR n"], [0, 1]),
         ];
         let mut cluster = Cluster::start_with(3, 0, &[PATIENT, &["--trace-peers"]].concat());
         let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
@@ -194,16 +202,13 @@ mod long {
             let arity: isize = info.split(' ').nth(4).unwrap()[1..].parse().unwrap();
             let mut words = Vec::from_iter(name.split('|'));
             words.resize(arity.unsigned_abs().max(words.len()), "1");
-            // A blocking command finds an element.
-            let fill = if name.starts_with("bz") { "ZADD 1 1 1" } else { "RPUSH 1 1" };
-            client.pipeline(&["FLUSHALL", fill]);
+            client.pipeline(&["FLUSHALL", "RPUSH 1 1"]);
             let (first, last) = (format!("SET a:{name} 1"), format!("SET b:{name} 1"));
             client.pipeline(&[&first, &words.join(" "), &last]);
             ask(&mut client, "SELECT 0");
         }
         server.terminate();
         let batches = batches(&server);
-        // A write inside a pipeline's entry has no line of its own.
         let splits = |name: &&&str| {
             batches.get(&format!("b:{name}")).is_some_and(|it| *it != batches[&format!("a:{name}")])
         };
@@ -232,23 +237,22 @@ mod long {
             "GET k",
             "EXEC",
             "SET b 1",
-            "BLPOP jobs 1",
-            "BLPOP jobs 1",
+            "LPOP jobs",
             "SET c 1",
         ];
         let before = last_index(&cluster);
         followers.iter().for_each(|id| cluster.pause(*id));
         thread::scope(|scope| {
             let replies = scope.spawn(|| client.pipeline(&lines));
-            cluster.node(leader).wait_for_status("last", |last| last >= before + 4);
+            cluster.node(leader).wait_for_status("last", |last| last >= before + 5);
             assert_eq!(cluster.node(leader).status_number("commit"), before);
             followers.iter().for_each(|id| cluster.resume(*id));
             let expected = "+OK $1 1 +OK +QUEUED +QUEUED *2 +OK $7 default \
                 +OK +QUEUED +QUEUED *2 *2 $9 databases $2 16 $1 2 \
-                +OK *2 $4 jobs $1 1 *2 $4 jobs $1 2 +OK ";
+                +OK $1 1 +OK ";
             assert_eq!(replies.join().unwrap()[3..].concat(), expected);
         });
-        assert_eq!(last_index(&cluster), before + 4);
+        assert_eq!(last_index(&cluster), before + 5);
     }
 
     #[test]
@@ -309,7 +313,7 @@ mod long {
     }
 
     #[test]
-    fn the_blocking_commands_of_one_slot_share_an_entry_in_a_sharded_store() {
+    fn each_command_of_a_pipeline_has_its_own_entry_and_slot_in_a_sharded_store() {
         let store = Store::start(&[1, 1]);
         for (key, group) in [("a", 1), ("b", 1), ("c", 2)] {
             store.move_key(key, group);
@@ -317,12 +321,12 @@ mod long {
         let (group, server) = (store.root(), store.root().node(1));
         for mut client in [group.cluster_client(), Resp::connect(server.address())] {
             client.pipeline(&["DEL {a}n", "RPUSH a 1 2 3", "RPUSH b 4"]);
-            until("a pipeline has one entry", || {
+            until("each command has one entry", || {
                 let before = server.status_number("last");
                 let replies =
                     client.pipeline(&["BLPOP a 0", "LPUSH a 1", "BLPOP a 0", "LPUSH a 1"]);
                 assert_eq!(replies.concat(), "*2 $1 a $1 1 :3 ".repeat(2));
-                (server.status_number("last") == before + 1).then_some(())
+                (server.status_number("last") == before + 4).then_some(())
             });
             let lines = ["BLPOP a 0", "INCR {a}n", "BLPOP b 0", "BLPOP a 0", "INCR c", "RPOP a"];
             let replies = client.pipeline(&lines);
@@ -340,6 +344,7 @@ mod long {
             thread::scope(|scope| {
                 let lines = ["BLPOP jobs 0", "INCR n", "BLPOP jobs 0", "INCR n", "RPOP jobs"];
                 let replies = scope.spawn(move || client.pipeline(&lines));
+                until("the first pop is answered", || ask(&mut other, "GET n").find("$1 1"));
                 until("it blocks", || ask(&mut other, "INFO clients").find("blocked_clients:1"));
                 assert_eq!(other.pipeline(&["GET n", "RPUSH jobs 2"]).concat(), "$1 1 :1 ");
                 let expected = "*2 $4 jobs $1 1 :1 *2 $4 jobs $1 2 :2 $-1 ";
@@ -403,14 +408,14 @@ mod long {
         let before = last_index(&cluster);
         cluster.pause(follower);
         thread::scope(|scope| {
-            let lines = ["INCR n", "TIME", "INCR n", "BLPOP jobs 0", "INCR n"];
+            let lines = ["INCR n", "TIME", "INCR n", "LPOP jobs", "INCR n"];
             let replies = scope.spawn(move || (client.pipeline(&lines), client.try_next()));
-            cluster.node(leader).wait_for_status("applied", |applied| applied >= before + 3);
-            admin.send(&["ACL", "DELUSER", "app"]);
             cluster.node(leader).wait_for_status("applied", |applied| applied >= before + 4);
+            admin.send(&["ACL", "DELUSER", "app"]);
+            cluster.node(leader).wait_for_status("applied", |applied| applied >= before + 5);
             cluster.resume(follower);
             let (replies, next) = replies.join().unwrap();
-            assert_eq!((replies[2..].concat().as_str(), next), (":2 *2 $4 jobs $1 1 :3 ", None));
+            assert_eq!((replies[2..].concat().as_str(), next), (":2 $1 1 :3 ", None));
         });
     }
 

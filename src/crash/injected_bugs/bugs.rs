@@ -81,8 +81,6 @@ pub enum Bug {
     AnnouncementSurvivesTerm,
     /// A read at the leader does not wait for the entries that a follower may have committed.
     ReadMissesAnnouncedWrite,
-    /// The commands of a pipeline run although an earlier one has blocked.
-    RunsAfterBlockedCommand,
     /// A follower reports a read as pinned, but executes it after its barrier.
     ReadNotPinned,
     /// A former leader sends a write to its successor, although it has answered its pinned reads.
@@ -386,12 +384,11 @@ impl Bug {
     ];
 
     /// The bugs of the paths that save a request a wait.
-    pub const OF_SHORTCUTS: [Bug; 7] = [
+    pub const OF_SHORTCUTS: [Bug; 6] = [
         Bug::DryRunWithoutRead,
         Bug::FollowerCountsAmongFive,
         Bug::FollowerCountsInOldTerm,
         Bug::ReadMissesAnnouncedWrite,
-        Bug::RunsAfterBlockedCommand,
         Bug::ReadNotPinned,
         Bug::PinnedWriteResent,
     ];

@@ -244,7 +244,7 @@ fn check_at_leader(blocking: &Blocking<'_>, node: &Node) -> Option<BlockResult> 
 }
 
 /// Returns what a write waits for.
-pub(super) fn sources_of_pop<'a>(
+fn sources_of_pop<'a>(
     database: u8,
     blocking: &Blocking<'a>,
 ) -> impl Iterator<Item = Source> + use<'a> {

@@ -8,12 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_commands::Blocking;
 use kvorum_core::{Node, Now};
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::Waiters;
-use super::admission::sources_of_pop;
 use super::source::{Source, Target};
 
 /// How long an element is left for a client of another node.
@@ -31,25 +29,6 @@ impl<C> Waiters<C> {
         for source in self.queues.take_changed() {
             encode(&source).inspect(|name| visit(name, self.queues.oldest_ticket(&source)));
         }
-    }
-
-    /// Whether a blocking write would compete with a waiter of this node, or with one that
-    /// `has_ticket` finds by the name of its queue.
-    pub fn has_rival(
-        &self,
-        database: u8,
-        blocking: &Blocking<'_>,
-        has_ticket: impl Fn(&[u8]) -> bool,
-    ) -> bool {
-        sources_of_pop(database, blocking).any(|source| {
-            self.queues.has_key(&source.key)
-                || encode(&source).is_some_and(|name| has_ticket(&name))
-        })
-    }
-
-    /// Whether a command waits on this key in any database.
-    pub fn awaits_key(&self, key: &[u8]) -> bool {
-        self.queues.has_key(key)
     }
 
     /// Drops the changes on a node that has no other members.

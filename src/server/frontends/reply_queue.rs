@@ -99,11 +99,6 @@ impl<S: Copy> ReplyQueue<S> {
         (tag.wrapping_sub(self.first_tag) as usize) < self.queue.len()
     }
 
-    /// Whether any waiting request has a shape that `selects` accepts.
-    pub fn has_waiting(&self, selects: impl Fn(S) -> bool) -> bool {
-        self.queue.iter().any(|slot| matches!(slot, Slot::Waiting(shape, _) if selects(*shape)))
-    }
-
     /// Adds an immediate reply, which `emit` encodes. It reaches the output after all earlier
     /// replies.
     #[inline]

@@ -164,11 +164,6 @@ impl Presence {
         counts.fold(0, u64::saturating_add)
     }
 
-    /// Whether a client of another member is blocked on the queue with this name.
-    pub fn has_ticket(&self, name: &[u8]) -> bool {
-        self.tables(true).skip(1).any(|table| table.get(Topic::Queue, name) > 0)
-    }
-
     /// Returns the names that have subscribers, once for each node.
     pub fn names(&self, kind: SubscriptionKind, everywhere: bool) -> impl Iterator<Item = &[u8]> {
         let rows = self.tables(everywhere).map(move |table| table.of(Topic::Subscribers(kind)));

@@ -310,7 +310,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         Op::Transaction(transaction) => {
             parts.count_keys(transaction.calls(true).len());
             if let Some(pipeline) = Pipeline::of(transaction, parts.metadata.version) {
-                return apply_pipeline(parts, entry, pipeline);
+                return parts.run(entry, |writer, args, reply| pipeline.run(writer, args, reply));
             }
             parts
                 .run(entry, |writer, args, reply| run_transaction(writer, transaction, args, reply))
@@ -339,17 +339,6 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         Op::Noop => begin_term(parts, index),
         Op::OpenSession { .. } | Op::Membership(_) => Applied::Nothing,
     }
-}
-
-#[inline(never)]
-fn apply_pipeline(parts: &mut Parts<'_>, entry: &Entry<'_>, pipeline: Pipeline<'_>) -> Applied {
-    parts.run(entry, |writer, args, reply| {
-        let _count = pipeline.run(writer, args, reply);
-        inject_bug!(writer.store, RunsAfterBlockedCommand, {
-            let skipped = pipeline.calls().skip(_count + 1);
-            skipped.for_each(|call| run(writer, call, args, &mut Vec::new()));
-        });
-    })
 }
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.

@@ -6,7 +6,6 @@ use std::fmt;
 
 use kvorum::core::state::store::Store;
 use kvorum_collections::stream::StreamId;
-use kvorum_commands::Pipeline;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 
@@ -51,8 +50,6 @@ pub struct Commands {
     pub token: Option<LogIndex>,
     pub database: u8,
     pub is_transaction: bool,
-    /// Whether the transaction ends at a `BLPOP` that finds nothing.
-    pub is_pipeline: bool,
     pub only_reads: bool,
     /// Whether GET, SET or DEL uses its dedicated short encoding.
     pub is_short: bool,
@@ -73,8 +70,7 @@ impl Commands {
             command::Call::encode(self.database, words.iter().map(Vec::as_slice), &mut bytes);
             return bytes;
         }
-        let mut builder =
-            if self.is_pipeline { Pipeline::builder() } else { TransactionBuilder::default() };
+        let mut builder = TransactionBuilder::default();
         for Check { key, version } in &self.checks {
             let expected = Expected::Version(LogIndex(*version));
             builder.check(&command::Check { database: 0, key: key.as_bytes(), expected });
@@ -228,7 +224,7 @@ impl World {
     /// Draws commands. Their conditions use the versions that any client has received.
     pub fn some_commands(&mut self, only_reads: bool) -> Commands {
         if !only_reads && !self.options.holds_version && self.chance.happens(0.08) {
-            return self.some_pipeline();
+            return self.some_queue_transaction();
         }
         let is_transaction = self.chance.happens(0.25);
         let count = if is_transaction { self.chance.between(1, 3) } else { 1 };
@@ -249,7 +245,7 @@ impl World {
         Commands { calls, checks, is_transaction, only_reads, is_short, ..Commands::default() }
     }
 
-    fn some_pipeline(&mut self) -> Commands {
+    fn some_queue_transaction(&mut self) -> Commands {
         let calls = (0..self.chance.between(2, 4)).map(|at| {
             let (key, value) = (self.some_key(), self.test.clients.new_value());
             let line = match self.chance.below(4) * usize::from(at > 0) {
@@ -260,7 +256,7 @@ impl World {
             line.split(' ').map(str::to_owned).collect()
         });
         let calls = calls.collect();
-        Commands { calls, is_transaction: true, is_pipeline: true, ..Commands::default() }
+        Commands { calls, is_transaction: true, ..Commands::default() }
     }
 
     fn some_key(&mut self) -> String {
@@ -371,22 +367,6 @@ impl World {
             format!("{}, which did {:?}", shown(), effects.answer_at(*version))
         })
     }
-}
-
-/// Returns the reply of a pipeline. It ends if `run` returns nothing for a command.
-pub fn run_pipeline<C>(
-    calls: impl ExactSizeIterator<Item = C>,
-    mut run: impl FnMut(C) -> Option<String>,
-) -> Option<String> {
-    let (count, mut replies) = (calls.len(), Vec::new());
-    for call in calls {
-        match run(call)? {
-            reply if reply == BLOCKS => break,
-            reply => replies.push(reply),
-        }
-    }
-    let nulls = "_\r\n".repeat(count - replies.len());
-    Some(format!("*{}\r\n:{}\r\n{}{nulls}", count + 1, replies.len(), replies.concat()))
 }
 
 /// Whether the node has discarded the reply, as it does when a snapshot covers the entry.

@@ -151,11 +151,6 @@ impl World {
                 }
             }
             Operation::Commands(it) if it.only_reads => read(node, it.read(&it.encode())),
-            Operation::Commands(it)
-                if it.is_pipeline && !node.state().metadata.rules().has_pipelines =>
-            {
-                Served::Later
-            }
             Operation::Commands(it) => write(node, it.op(&it.encode())),
             Operation::Session(window) => write(node, Op::OpenSession { window: *window }),
         };

@@ -11,13 +11,13 @@ use crate::request::blocking::is_outage;
 use crate::request::{ClientState, Execution, Pause, RequestOptions, TurnContext};
 
 impl RespFrontend {
-    /// Executes a command that can block, depending on its arguments. `input` begins with it.
+    /// Executes a command that can block, depending on its arguments. The commands after it
+    /// wait for its result.
     pub(super) fn block(
         &mut self,
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
         request: &Request<'_>,
-        input: &[u8],
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         let (call, shape) = match *request {
@@ -29,7 +29,7 @@ impl RespFrontend {
             return self.request(client, turn, request, (None, true), shape, out);
         }
         turn.server.has_python_workers |= self.state.uses_library_of(Workaround::CloseDuringOutage);
-        if self.begin_pipeline(client, turn, input)? || !self.replies.is_empty() {
+        if !self.replies.is_empty() {
             return Err(Pause::Replies);
         }
         if client.awaits_own_writes(turn) {

@@ -6,7 +6,6 @@ mod blocking;
 mod errors;
 mod modes;
 mod observation;
-mod pipeline;
 mod plain;
 mod receivers;
 mod reconnect;
@@ -44,7 +43,6 @@ use kvorum_config::FollowerWrites;
 
 use errors::{Errors, may_have_errors};
 use modes::error_in_mode;
-use pipeline::OpenPipeline;
 use receivers::Receivers;
 use reconnect::Reconnect;
 use reports::Report;
@@ -69,7 +67,6 @@ pub struct RespFrontend {
     /// The length of the input, from the current command on.
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
-    pipeline: Option<Box<OpenPipeline>>,
     /// The tags of the pending `WAIT`s whose counts are [capped], with their limits.
     wait_caps: Vec<(u32, usize)>,
     /// The commands such as `INFO` that wait for the earlier replies, with their tags.
@@ -100,7 +97,6 @@ impl Protocol for RespFrontend {
 
     fn has_due_command(&self) -> bool {
         self.has_due_report()
-            || self.replies.is_empty() && self.pipeline.as_ref().is_some_and(|it| it.has_replies())
     }
 
     fn end_due_commands(
@@ -110,7 +106,6 @@ impl Protocol for RespFrontend {
         out: &mut Vec<u8>,
     ) {
         self.run_reports(client, turn, out);
-        self.abandon_pipeline(out);
     }
 
     fn serve(
@@ -123,10 +118,7 @@ impl Protocol for RespFrontend {
         if !self.reports.is_empty() {
             self.run_reports(client, turn, out);
         }
-        if self.reports.is_empty()
-            && self.pipeline.is_none()
-            && self.must_reconnect(turn.node.leads(), input)
-        {
+        if self.reports.is_empty() && self.must_reconnect(turn.node.leads(), input) {
             return Served { consumed: input.len(), pause: Pause::Close };
         }
         let mut consumed = 0;
@@ -161,7 +153,7 @@ impl Protocol for RespFrontend {
                     // Only a command that the lookahead has decoded can be plain.
                     let done = plain.and_then(|it| self.plain(client, turn, it, args, hash, out));
                     let done = done.unwrap_or_else(|| {
-                        let done = self.command(client, turn, args, rest, hash, out);
+                        let done = self.command(client, turn, args, hash, out);
                         client.round.inspect(|_| out.hold());
                         done
                     });
@@ -329,7 +321,6 @@ impl RespFrontend {
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,
-            pipeline: None,
             reports: VecDeque::new(),
             wait_caps: Vec::new(),
             held: Vec::new(),
@@ -405,24 +396,20 @@ impl RespFrontend {
         self.state.end_command();
     }
 
-    /// Executes one command, or returns why it must wait. `input` begins with the command, and
-    /// `hash` is its key's hash, if known.
+    /// Executes one command, or returns why it must wait. `hash` is its key's hash, if known.
     #[inline(never)]
     fn command(
         &mut self,
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
-        input: &[u8],
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         if self.exec.is_some() {
             return self.finish_exec(client, turn, args, out);
         }
-        let has_pipeline = self.pipeline.is_some();
-        let pipelined = if has_pipeline { self.take_pipelined_reply(client)? } else { None };
-        let is_paused = turn.server.control.is_paused(turn.now.monotonic) && pipelined.is_none();
+        let is_paused = turn.server.control.is_paused(turn.now.monotonic);
         if is_paused && turn.server.control.pauses_all() && role_of(args.get(0)) != Role::Client {
             return Err(turn.server.control.delay(client.id));
         }
@@ -430,7 +417,7 @@ impl RespFrontend {
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
         reply.clear();
         let limits = turn.server.limits();
-        let refusal = pipelined.is_none().then(|| self.authorize(client, turn, args)).flatten();
+        let refusal = self.authorize(client, turn, args);
         let refusal = refusal.as_ref();
         if self.state.is_in_transaction() {
             self.limit_transaction(client, turn);
@@ -438,8 +425,7 @@ impl RespFrontend {
                 self.pin_watches(client, turn, args);
             }
         }
-        let is_routed =
-            self.state.mode() != Mode::Standalone && refusal.is_none() && pipelined.is_none();
+        let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
         let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
             true => Action::Reply,
             false => dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply),
@@ -454,10 +440,6 @@ impl RespFrontend {
             self.track(client, turn, request);
         }
         let done = match action {
-            _ if let Some(reply) = &pipelined => {
-                self.send_pipelined_reply(reply, command, out);
-                Ok(())
-            }
             Action::Request { request, .. }
                 if is_paused && counts_as_write(&request, &turn.node.state().view(0)) =>
             {
@@ -474,7 +456,7 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
             {
-                self.block(client, turn, &request, input, out)
+                self.block(client, turn, &request, out)
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, (hash, is_timed), shape, out)
@@ -490,9 +472,6 @@ impl RespFrontend {
         turn.server.scratch.lists = lists;
         turn.server.scratch.reply = reply;
         self.note_own_write(client, turn, &lifecycle);
-        if has_pipeline && done.is_ok() {
-            self.end_pipelined_command(pipelined.is_some());
-        }
         match done {
             Ok(()) => self.end_command(client, turn, lifecycle, args, &out[start..]),
             Err(_) => lifecycle.time_entry(turn, client),
@@ -616,9 +595,6 @@ impl RespFrontend {
         if let Some(reply) = self.receivers.fill_in(tag, response) {
             let response = Response::Reply { version: applied, reply: &reply };
             return self.encode_response(tag, &response, item, applied, out);
-        }
-        if self.pipeline.as_mut().is_some_and(|it| it.complete(tag, response)) {
-            return self.replies.complete(tag, out, |_, _| {});
         }
         let RespFrontend { replies, state, catch_up, errors, .. } = self;
         catch_up.on_response(response);

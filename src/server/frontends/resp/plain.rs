@@ -28,7 +28,6 @@ impl RespFrontend {
         out: &mut Replies<'_>,
     ) -> Option<Result<(), Pause>> {
         if self.exec.is_some()
-            || self.pipeline.is_some()
             || turn.server.control.is_paused(turn.now.monotonic)
             || !self.state.is_plain()
             || client.refusal_of(args, self.state.database()).is_some()

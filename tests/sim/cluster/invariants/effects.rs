@@ -15,7 +15,7 @@ use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, 
 use super::etcd::EtcdModel;
 use super::keys::{From, Keys};
 use super::locks::Locks;
-use crate::cluster::commands::{Check, Commands, is_gone, run_pipeline};
+use crate::cluster::commands::{Check, Commands, is_gone};
 use crate::cluster::frontend::Outcome;
 use crate::cluster::{blocking, consul, locks, pinned_reads, users};
 use crate::world::{Checked, ensure};
@@ -136,10 +136,6 @@ impl Effects {
                 return None;
             }
             Op::Call(call) => Outcome::Reply(index, self.run(index, call)),
-            Op::Transaction(all) if all.calls(true).any(|it| it.iter().eq([b"PIPELINE"])) => {
-                let run = |call| Some(self.run(index, call));
-                Outcome::Reply(index, run_pipeline(all.calls(true).skip(1), run)?)
-            }
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {
                     Expected::Version(LogIndex(version)) => {

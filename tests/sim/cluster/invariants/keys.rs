@@ -10,7 +10,7 @@ use kvorum::core::state::store::{Item as Stored, Store};
 use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::cluster::commands::{BLOCKS, Check, Commands, QUEUE, StreamModel, run_pipeline};
+use crate::cluster::commands::{BLOCKS, Check, Commands, QUEUE, StreamModel};
 use crate::cluster::frontend::Outcome;
 
 /// A key that exists until its deadline.
@@ -215,7 +215,6 @@ impl Keys {
         let Commands { calls, checks, .. } = commands;
         match commands.is_transaction {
             false => answer(&calls[0]),
-            true if commands.is_pipeline => run_pipeline(calls.iter(), answer),
             true if checks.iter().all(holds) => {
                 let replies = calls.iter().map(answer).collect::<Option<String>>()?;
                 Some(format!("*{}\r\n{replies}", calls.len()))
