@@ -290,10 +290,10 @@ rules! {
         watch_detects_passing_keys,
         /// A key that a script stores with an expiry time in the past does not exist.
         scripts_drop_expired_keys,
-        /// An index of key names is admitted like data, and dropped when it is unused.
-        admits_key_indexes,
         /// A transaction that starts with `PIPELINE` is an ordinary one.
         retires_pipelines,
+        /// A leader sends its log time to the other members.
+        shares_log_time,
     }
 }
 

@@ -67,7 +67,7 @@ impl<H: Host> Turn<'_, H> {
         self.host.receive(&self.now)?;
         let has_indexes = Indexing::of(self.node().store()).is_active();
         self.divide_disk();
-        if self.node().has_queued_writes() || has_indexes {
+        if has_indexes {
             self.host.run_commands(|replica| replica.node.tick(&self.now));
         } else {
             self.host.replica().node.tick(&self.now);

@@ -73,8 +73,8 @@ pub struct Scripts {
     steps_total: Cell<u64>,
     /// The cluster version in force.
     cluster_version: Cell<u16>,
-    /// The random seed of the current dry run. An entry takes its seed from its index.
-    dry_run_seed: Cell<Option<u64>>,
+    /// Whether the entry or the read has drawn a random number in a script or on an overlay.
+    has_drawn: Cell<bool>,
     streaks: WriteStreaks,
     /// The commands that scripts have called, for the node's observers.
     pub trace: RefCell<ScriptTrace>,
@@ -85,6 +85,7 @@ impl Scripts {
     #[inline]
     pub fn begin(&self, cluster_version: u16) {
         self.steps.set(None);
+        self.has_drawn.set(false);
         self.cluster_version.set(cluster_version);
     }
 
@@ -130,9 +131,14 @@ impl Scripts {
         self.steps_left() <= 0
     }
 
+    /// Whether a script or a command on an overlay has drawn a random number since
+    /// [`begin`](Scripts::begin).
+    pub fn has_drawn(&self) -> bool {
+        self.has_drawn.get()
+    }
+
     /// Returns a random seed. It includes the steps left, so that no two scripts get the same.
     fn seed(&self, random: u64) -> u64 {
-        let random = random ^ self.dry_run_seed.get().unwrap_or(0);
         mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
@@ -229,24 +235,22 @@ impl Scripts {
             return None;
         }
         self.steps.set(Some(self.steps_left().min(DRY_RUN_STEPS_MAX)));
-        self.dry_run_seed.set(Some(keys.random()));
         let version = keys.version();
         let ended = self.run_writing(script, keys, version, out);
-        self.dry_run_seed.set(None);
         (ended != Ended::Over).then_some(ended != Ended::NotCompiled)
     }
 
-    /// Calls `run` with an overlay of `keys`, and then applies its writes.
+    /// Calls `run` with an overlay of `keys` for a dry run, and then applies its writes.
     pub fn with_overlay(
         &self,
         keys: &mut dyn KeyspaceMut,
         run: &mut dyn FnMut(&mut dyn KeyspaceMut),
     ) {
         let (mut buffers, effort) = (self.overlay.take().unwrap_or_default(), Cell::new(0));
-        let (version, seed) = (keys.version(), keys.random());
-        let mut overlay =
-            WriteOverlay::new(Base::Write(keys), &mut buffers, version, seed, &effort);
+        let version = keys.version();
+        let mut overlay = WriteOverlay::new(Base::Write(keys), &mut buffers, version, 0, &effort);
         run(&mut overlay);
+        self.has_drawn.update(|has_drawn| has_drawn || overlay.random_state() != 0);
         overlay.end(true);
         drop(overlay);
         self.overlay.set(Some(buffers));
@@ -288,6 +292,7 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> Ended {
         let (mut buffers, effort) = (self.overlay.take().unwrap_or_default(), Cell::new(0));
+        let is_dry_run = matches!(&state, Base::Write(keys) if keys.is_dry_run());
         #[expect(clippy::needless_match, reason = "it shortens an invariant lifetime")]
         let state = match state {
             Base::Write(keys) => Base::Write(keys),
@@ -296,13 +301,13 @@ impl Scripts {
         let ended = {
             let seed = self.seed(version.0);
             let mut overlay = WriteOverlay::new(state, &mut buffers, version, seed, &effort);
-            let is_dry_run = self.dry_run_seed.get().is_some();
             if is_dry_run {
                 overlay.end_script_at_first_change();
             }
             let keys = ScriptKeys::Write(&mut overlay, writes);
             let (reply_start, steps) = (out.len(), self.steps_left());
             let ended = self.run(script, source, Some(keys), version.0, &effort, out);
+            self.has_drawn.update(|has_drawn| has_drawn || overlay.random_state() != seed);
             if !is_dry_run {
                 let is_long = steps.abs_diff(self.steps_left()) > DRY_RUN_STEPS_MAX.unsigned_abs();
                 self.streaks.note(script.name, overlay.has_changes() || is_long);
@@ -337,6 +342,7 @@ impl Scripts {
         let start = Start { cluster_version, steps, random: self.seed(random), trace };
         let (ended, left) =
             self.bound_reply(out, |out| machine.run(script, source, keys, effort, start, out));
+        self.has_drawn.update(|has_drawn| has_drawn || machine.has_drawn);
         trace.end_script(out.get(reply_start) == Some(&b'-'));
         self.machine.set(Some(machine));
         self.steps.set(Some(left));

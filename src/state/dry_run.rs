@@ -2,6 +2,9 @@
 //!
 //! The write runs on the applied state as if it were the next entry, at the time of reads. Whatever
 //! has expired between log time and then needs an entry, so seeing it counts as a change.
+//!
+//! So does drawing a random number. The entry would draw another one, and a script that writes by
+//! chance would then write only if both runs did.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -70,7 +73,7 @@ impl State {
             }
             _ => None,
         };
-        let applied = applied.filter(|_| !has_changed.get());
+        let applied = applied.filter(|_| !has_changed.get() && !self.scripts.has_drawn());
         args.trim();
         self.read_args.set(args);
         let own = self.scripts.trace.replace(earlier);
@@ -221,11 +224,13 @@ impl Keyspace for DryRun<'_> {
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.all_keys().any()
+        self.change();
+        None
     }
 
     fn random(&self) -> u64 {
-        self.view.random()
+        self.change();
+        0
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {

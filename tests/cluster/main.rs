@@ -32,6 +32,7 @@ mod scripts;
 mod search;
 mod settings;
 mod sharding;
+mod shortcuts;
 mod upgrades;
 mod waits;
 

@@ -93,14 +93,19 @@ impl Resp {
     }
 
     pub fn send(&mut self, words: &[&str]) {
-        self.stream.get_mut().write_all(encode_text(words).as_bytes()).expect("it reads");
+        self.send_raw(encode_text(words).as_bytes());
+    }
+
+    /// Sends encoded commands in one write.
+    pub fn send_raw(&mut self, bytes: &[u8]) {
+        self.stream.get_mut().write_all(bytes).expect("it reads");
     }
 
     /// Sends commands in one write, and returns their replies. Spaces separate the arguments.
     pub fn pipeline(&mut self, lines: &[&str]) -> Vec<String> {
         let encoded = |line: &&str| encode_text(&line.split(' ').collect::<Vec<_>>());
         let requests: String = lines.iter().map(encoded).collect();
-        self.stream.get_mut().write_all(requests.as_bytes()).expect("it reads");
+        self.send_raw(requests.as_bytes());
         lines.iter().map(|_| self.next()).collect()
     }
 

@@ -1,6 +1,6 @@
 //! The frames for the core that [`Message`](super::Message), a released enum, does not have.
 
-use super::{Durability, Lease};
+use super::{Durability, LeaderTime, Lease};
 use crate::error::DecodeError;
 
 /// A frame of the control lane, which is sent after the messages of its turn.
@@ -11,6 +11,8 @@ pub enum Control {
     Lease(Lease),
     /// A DURABILITY frame.
     Durability(Durability),
+    /// A TIME frame.
+    Time(LeaderTime),
 }
 
 impl Control {
@@ -19,6 +21,7 @@ impl Control {
         match self {
             Control::Lease(lease) => lease.encode_frame(out),
             Control::Durability(frame) => frame.encode_frame(out),
+            Control::Time(frame) => frame.encode_frame(out),
         }
     }
 
@@ -28,10 +31,13 @@ impl Control {
     /// The checksum, the flags or the body is invalid.
     #[inline]
     pub fn decode_frame(bytes: &[u8]) -> Result<Option<Control>, DecodeError> {
-        Ok(match Lease::decode_frame(bytes)? {
-            Some(lease) => Some(Control::Lease(lease)),
-            None => Durability::decode_frame(bytes)?.map(Control::Durability),
-        })
+        if let Some(lease) = Lease::decode_frame(bytes)? {
+            return Ok(Some(Control::Lease(lease)));
+        }
+        if let Some(frame) = Durability::decode_frame(bytes)? {
+            return Ok(Some(Control::Durability(frame)));
+        }
+        Ok(LeaderTime::decode_frame(bytes)?.map(Control::Time))
     }
 }
 
@@ -40,7 +46,7 @@ mod tests {
     use super::*;
     use crate::peer::frame::{Phase, frame_bytes};
     use crate::peer::{Level, Notice};
-    use crate::types::{LogIndex, Term};
+    use crate::types::{LogIndex, LogTimeMs, Term};
 
     #[test]
     fn a_frame_round_trips_and_damage_is_detected() {
@@ -60,7 +66,8 @@ mod tests {
         ];
         let notices =
             notices.map(|(level, notice)| Control::Durability(Durability { term, level, notice }));
-        for frame in leases.into_iter().chain(notices) {
+        let time = Control::Time(LeaderTime { term, time: LogTimeMs(7) });
+        for frame in leases.into_iter().chain(notices).chain([time]) {
             let mut bytes = Vec::new();
             frame.encode_frame(&mut bytes);
             assert_eq!(frame_bytes(&bytes, Phase::Open), Ok(Some(bytes.len())));

@@ -96,6 +96,7 @@ pub mod kind {
     pub const PRESENCE: u8 = 0x29;
     pub const LEASE: u8 = 0x2a;
     pub const DURABILITY: u8 = 0x2b;
+    pub const TIME: u8 = 0x2c;
 
     pub const DURABLE: u8 = 0x20;
 }
@@ -129,10 +130,9 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
         (Phase::Open, kind::PUBLISH_REQUEST) => PUBLISH_HEAD_BYTES + FORWARDED_BYTES_MAX,
         (Phase::Open, kind::KEYS_READ) => KEYS_READ_HEAD_BYTES + 4 * REPORTED_READS_MAX,
-        (
-            Phase::Open,
-            kind::PRE_VOTE_REQUEST..=kind::PUBLISH_REPLY | kind::LEASE | kind::DURABILITY,
-        ) => SMALL_FRAME_BYTES_MAX,
+        (Phase::Open, kind::PRE_VOTE_REQUEST..=kind::PUBLISH_REPLY | kind::LEASE..=kind::TIME) => {
+            SMALL_FRAME_BYTES_MAX
+        }
         _ => return Err(DecodeError::UnknownOpcode(kind)),
     };
     if length > limit {

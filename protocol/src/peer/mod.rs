@@ -16,6 +16,7 @@ mod message;
 mod presence;
 mod rejection;
 mod secret;
+mod time;
 mod trace;
 pub mod wire;
 
@@ -31,6 +32,7 @@ pub use message::{Append, Lane, Message, SnapshotChunk};
 pub use presence::{NamedClient, NamedClients, PRESENCE_BYTES_MAX, Presence, Row};
 pub use rejection::{Reason, Rejection};
 pub use secret::{SECRET_BYTES_MIN, Secret};
+pub use time::LeaderTime;
 pub use trace::Trace;
 
 /// The newest supported version of the peer protocol.

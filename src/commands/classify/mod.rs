@@ -5,6 +5,7 @@ pub(crate) mod memory;
 pub(crate) mod observed;
 pub mod reach;
 pub(crate) mod read_only;
+pub(crate) mod replies;
 pub(crate) mod values;
 
 use kvorum_protocol::command::{Call, Command, Op};

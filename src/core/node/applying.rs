@@ -15,7 +15,7 @@ use kvorum_state::store::search::{Indexing, measure_entry};
 use kvorum_state::store::tier::Tier;
 
 use super::Node;
-use crate::output::Output;
+use crate::output::{Output, POLL_VALUES_BYTES_SOFT};
 use crate::replicated::applying::KEY_STEPS;
 use crate::requests::forwarding::Match;
 
@@ -134,6 +134,7 @@ impl Node {
         let read_waits = self.requests.reads.first_index() == Some(entry.index);
         if (read_waits && self.requests.answer_reads(&mut self.replicated, steps_end, out))
             || self.replicated.steps() >= steps_end
+            || out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT
             || entry.index == self.replicated.raft.log().committed()
         {
             return ControlFlow::Break(());

@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Handles a control frame of a member.
-    pub fn receive_control(&mut self, from: NodeId, frame: Control) {
+    pub fn receive_control(&mut self, now: &Now, from: NodeId, frame: Control) {
         let raft = &mut self.replicated.raft;
         match frame {
             Control::Lease(lease) => {
@@ -128,6 +128,7 @@ impl Node {
                 }
             }
             Control::Durability(frame) => raft.sync_state_mut().receive_durability(from, frame),
+            Control::Time(frame) => raft.receive_log_time(now, from, frame),
         }
     }
 
@@ -165,8 +166,7 @@ impl Node {
         self.compactor.compact_etcd(&mut self.replicated);
         self.documents.delete_documents(&mut self.replicated);
         self.shards.tick(&mut self.replicated);
-        self.requests.append_queued_writes(&mut self.replicated, &mut self.shards, now);
-        self.requests.submit_unanswered(&mut self.replicated, &mut self.shards, now);
+        self.requests.forwarding.retry_now(&self.replicated);
         self.replicated.state.store.do_maintenance();
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.replicated.applying.resume();
@@ -191,7 +191,6 @@ impl Node {
     /// Commits, applies, replies and sends. Returns true if more output is pending; the caller must
     /// then deliver `out` and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
-        self.requests.report_appended(out);
         self.requests.answer_waits(&self.replicated, None);
         self.requests.replies.drain_replies(out);
         self.decide();
@@ -201,6 +200,11 @@ impl Node {
         self.requests.settle_queries(&self.replicated);
         let mut more = self.apply_committed(out);
         self.requests.answer_other_writes(&self.replicated, out);
+        // Forwarded writes are admitted after applying, because their members may have answered
+        // those entries already.
+        if !more && self.requests.has_due_writes(&self.replicated) {
+            self.requests.append_queued_writes(&mut self.replicated, &mut self.shards);
+        }
         self.requests.forwards.answer_forwards(&self.replicated, out);
         // A removed leader steps down only now, when it has answered its committed writes.
         self.replicated.raft.leave_as_nonvoter();
@@ -213,7 +217,7 @@ impl Node {
             more |= self.requests.release_reads(&mut self.replicated, out);
             self.replicated.raft.continue_transfer();
             self.requests.admission.announce_users(&mut self.replicated);
-            self.replicated.raft.replicate(self.replicated.state.metadata.rules());
+            self.replicated.replicate();
             self.hashes.request_hashes(&mut self.replicated);
         } else {
             self.requests.send_queries(&mut self.replicated);
@@ -224,7 +228,7 @@ impl Node {
         // The output is collected last, because every step above can add replies and messages.
         self.requests.replies.drain_replies(out);
         more |= self.requests.forwarding.answer_forwarded(&mut self.replicated, out);
-        more |= self.requests.answer_dry_runs(&mut self.replicated, &self.shards, out);
+        more |= self.requests.answer_dry_runs(&mut self.replicated, &mut self.shards, out);
         out.take_peer_output(self.replicated.raft.ready());
         self.replicated.applying.report_reads(&mut out.timed);
         out.steps.append(&mut self.shards.requests);
@@ -241,7 +245,7 @@ impl Node {
         if self.replicated.raft.is_leader() {
             self.requests.begin_round(&mut self.replicated);
             self.requests.admission.announce_users(&mut self.replicated);
-            self.replicated.raft.replicate(self.replicated.state.metadata.rules());
+            self.replicated.replicate();
         } else {
             self.requests.send_queries(&mut self.replicated);
         }

@@ -115,7 +115,7 @@ impl Node {
                 )?;
             }
             Message::Forward(forward) => {
-                self.requests.on_forward(&mut self.replicated, &mut self.shards, now, from, forward)
+                self.requests.on_forward(&mut self.replicated, now, from, forward)
             }
             Message::ForwardReport(report) => {
                 self.requests.forwarding.on_forward_report(&mut self.replicated, from, report)

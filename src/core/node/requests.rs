@@ -9,18 +9,18 @@ use crate::node::Node;
 use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
+use crate::replicated::limits::admission::is_at_limit;
 use crate::requests::admission::write_capacity_bytes;
 use crate::requests::authorization::Principal;
-use crate::requests::lookup::as_string;
+use crate::requests::lookup::{as_string, value_bytes};
 use crate::requests::replica_wait::Wait;
 use crate::time::{Instant, Now};
 
 impl Node {
-    /// Whether a connection has a forwarded or undecided write that is not applied yet.
+    /// Whether a connection has a forwarded write that is not applied yet.
     #[must_use]
     pub fn has_forwarded_writes(&self, connection: u64) -> bool {
         self.requests.forwarding.awaited_write(connection).is_some()
-            || self.requests.dry_runs.has(connection)
     }
 
     /// Like [`write_as`](Node::write_as), for a write that no user change affects.
@@ -68,6 +68,25 @@ impl Node {
         self.read(now, &context, &read, scratch)
     }
 
+    /// Whether another member can have answered an entry that this node has not applied, and a
+    /// leader is known that a read barrier can ask.
+    #[must_use]
+    pub fn may_lag(&self) -> bool {
+        !self.raft().membership().is_alone() && self.leader().is_some()
+    }
+
+    /// Whether a write finds no space under a limit on the applied state, and eviction cannot help.
+    #[must_use]
+    pub fn is_at_limit(&self, command: &Command<'_>) -> bool {
+        is_at_limit(&self.replicated, command)
+    }
+
+    /// Estimates the size of the stored values that a request would return now.
+    #[must_use]
+    pub fn value_bytes(&self, read: &Read<'_>) -> usize {
+        value_bytes(self.state(), read)
+    }
+
     /// Returns the last user change for which this node has held writes as the leader, or 0.
     #[inline]
     #[must_use]
@@ -106,13 +125,6 @@ impl Node {
     #[inline]
     pub fn forwarded_writes(&self) -> usize {
         self.requests.forwarding.forwarded_writes()
-    }
-
-    /// Whether the next tick of this leader has forwarded writes to append.
-    #[inline]
-    #[must_use]
-    pub fn has_queued_writes(&self) -> bool {
-        self.requests.has_queued_writes(&self.replicated)
     }
 
     /// Whether the caller may execute a read of named keys on the [state](Node::state) itself,

@@ -1,6 +1,6 @@
 //! The interface for requests that can do without a wait.
 
-use kvorum_protocol::{Command, LogIndex};
+use kvorum_protocol::Command;
 
 use crate::node::Node;
 use crate::options::{DryRunOutcome, ReadContext};
@@ -22,6 +22,8 @@ pub struct Shortcuts<'a>(&'a mut Node);
 impl Shortcuts<'_> {
     /// Takes a write if it seems to change nothing, to answer it without an entry. `context` has
     /// the options of the write. A ready reply is built in `scratch`.
+    ///
+    /// A client's connection must have no pending request, and send none before the reply.
     #[inline]
     pub fn dry_run<'s>(
         self,
@@ -32,18 +34,6 @@ impl Shortcuts<'_> {
     ) -> DryRunOutcome<'s> {
         let Node { requests, replicated, shards, .. } = self.0;
         requests.dry_run(replicated, shards, now, context, write, scratch)
-    }
-
-    /// Submits a connection's undecided writes, and raises `last_write` to their entries. Returns
-    /// false if some remain for lack of capacity: only reads and dry runs may follow those.
-    #[inline]
-    pub fn submit_dry_runs(self, now: &Now, connection: u64, last_write: &mut LogIndex) -> bool {
-        let Node { requests, replicated, shards, .. } = self.0;
-        !requests.dry_runs.has(connection) || {
-            let appended = requests.submit_dry_runs(replicated, shards, now, (connection, None));
-            *last_write = appended.max(*last_write);
-            !requests.dry_runs.has(connection)
-        }
     }
 
     /// Makes the pending reads of a connection, from `first` on, execute right before the entry of

@@ -98,7 +98,7 @@ impl Node {
         let raft = &self.replicated.raft;
         raft.sync_state().awaits_first_ack()
             && !raft.has_records()
-            && !self.requests.writes.has_others()
+            && self.requests.writes.first_other().is_none()
     }
 
     /// Returns the configuration.

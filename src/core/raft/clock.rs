@@ -13,6 +13,9 @@
 //! One or two voters cannot outvote a wrong clock. They use the leader's, and report its jumps to
 //! the shell.
 //!
+//! The other members lack the clocks of a majority, so the leader sends them its log time, with its
+//! heartbeats and with each read index. They extrapolate it for their reads and dry runs.
+//!
 //! Voters of older releases do not send their clocks. As long as they may be a majority, log time
 //! follows the leader's clock, and stands still while that clock is behind it.
 
@@ -20,11 +23,12 @@ use std::fmt;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::limits::VOTERS_MAX;
-use kvorum_protocol::peer::Message;
-use kvorum_protocol::{LogTimeMs, NodeId};
+use kvorum_protocol::peer::{Control, LeaderTime, Message};
+use kvorum_protocol::{LogTimeMs, NodeId, Term};
 
+use crate::raft::Raft;
 use crate::raft::local::Local;
 use crate::raft::quorum::{majority, reached_by};
 use crate::time::{Instant, Now};
@@ -107,6 +111,8 @@ pub struct Clocks {
     own: Option<Reading>,
     /// The last readings of the other voters.
     others: Vec<(NodeId, Reading)>,
+    /// The last log time that another member has sent as the leader of a term.
+    of_leader: Option<(Term, Reading)>,
     /// The log time that this leader gave when it last followed the clocks.
     assigned: Option<Reading>,
     /// The latest time observed by a read that waits for the next batch. That batch must not be
@@ -134,6 +140,13 @@ impl Clocks {
             Some((_, before)) => *before = reading,
             None => self.others.push((from, reading)),
         }
+    }
+
+    /// Records the leader's log time. A frame that was delayed does not set the time back.
+    fn follow(&mut self, LeaderTime { term, time }: LeaderTime, now: Instant) {
+        let earlier = self.of_leader.filter(|(known, _)| *known == term);
+        let reached = earlier.map_or(0, |(_, reading)| reading.slowly_to(now));
+        self.of_leader = Some((term, Reading { ms: time.0.max(reached), at: now }));
     }
 
     /// Returns the log time for the batch after one with time `last`, using the time that `count`
@@ -169,6 +182,7 @@ impl Clocks {
     /// Resets the extrapolation, so that a new leader starts from its log and not from an earlier
     /// leadership.
     pub fn reset_extrapolation(&mut self) {
+        self.of_leader = None;
         self.assigned = None;
         self.promised = LogTimeMs(0);
     }
@@ -246,8 +260,35 @@ impl Local {
     /// Sends this node's clock to `to`, unless it was sent recently.
     pub(super) fn send_clock(&mut self, to: &[NodeId]) {
         if self.clocks.begin_sending(self.now, self.config.heartbeat) {
-            to.iter().for_each(|member| self.send_clock_now(*member));
+            for member in to {
+                self.send_clock_now(*member);
+                self.send_log_time(*member);
+            }
         }
+    }
+
+    /// On a leader, sends its log time to a member whose version supports it.
+    fn send_log_time(&mut self, to: NodeId) {
+        let is_accepted = self.versions.get(&to).is_some_and(|it| Rules::of(*it).shares_log_time);
+        if is_accepted && self.election.leader() == Some(self.config.id) {
+            let time = self.log_time(&self.last_now(), NEWEST);
+            let frame = Control::Time(LeaderTime { term: self.election.term(), time });
+            self.outbox.ready.controls.push((to, frame));
+        }
+    }
+
+    /// Returns both clocks as of the last event.
+    fn last_now(&self) -> Now {
+        let wall_ms = self.clocks.own.map_or(0, |own| own.carried_to(self.now));
+        Now { monotonic: self.now, wall_ms }
+    }
+
+    /// Returns the log time of the present leader, or of the last one while there is none.
+    fn time_of_leader(&self, now: Instant) -> Option<LogTimeMs> {
+        inject_bug!(self, TimeStandsStillAtFollower, return Some(LogTimeMs(0)));
+        let (term, reading) = self.clocks.of_leader?;
+        let is_current = term == self.election.term() || self.election.leader().is_none();
+        is_current.then(|| LogTimeMs(reading.carried_to(now)))
     }
 
     /// Sends this node's clock to a member whose version supports it.
@@ -276,6 +317,46 @@ impl Local {
         let count = majority(voters.len());
         inject_bug!(self, FastestClockDecides, count = 1);
         self.clocks.log_time(self.config.id, count, voters, last, now)
+    }
+}
+
+impl Raft {
+    /// Returns both clocks as of the last event.
+    pub(crate) fn last_now(&self) -> Now {
+        self.local.last_now()
+    }
+
+    /// Returns the log time that a batch would get if the leader sealed it now.
+    pub(crate) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
+        match self.local.time_of_leader(now.monotonic).filter(|_| !self.is_leader()) {
+            Some(time) => time.max(self.local.log.end().time),
+            None => self.local.log_time(now, cluster_version),
+        }
+    }
+
+    /// Whether [`log_time`](Raft::log_time) advances as it does on the leader. Without the leader's
+    /// time, that needs the clocks of a majority.
+    pub(crate) fn knows_log_time(&self) -> bool {
+        let local = &self.local;
+        let voters = local.election.voters();
+        let count = majority(voters.len());
+        let reached = || local.clocks.reached(local.config.id, count, voters, &local.last_now());
+        self.is_leader()
+            || local.time_of_leader(local.now).is_some()
+            || voters.len() > OWN_CLOCK_VOTERS_MAX && reached().is_some()
+    }
+
+    /// On a leader, sends its log time to a member.
+    pub(crate) fn send_log_time(&mut self, to: NodeId) {
+        self.local.send_log_time(to);
+    }
+
+    /// Handles a TIME frame. It changes neither the term nor the leader.
+    pub(crate) fn receive_log_time(&mut self, now: &Now, from: NodeId, frame: LeaderTime) {
+        let Local { election, clocks, .. } = &mut self.local;
+        if frame.term == election.term() && election.leader() == Some(from) {
+            clocks.follow(frame, now.monotonic);
+        }
     }
 }
 

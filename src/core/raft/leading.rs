@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Level, Message};
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
@@ -393,6 +392,9 @@ impl Raft {
         }
         self.local.policy.synced_commit = self.local.policy.synced_commit.max(synced);
         if held > self.local.log.committed() {
+            if held > synced {
+                leading.assert_unsynced_commit(&self.local, synced, held);
+            }
             self.local.log.commit(held);
             if self.local.settle_members()
                 && let Some(leading) = &mut self.leading
@@ -402,11 +404,11 @@ impl Raft {
         }
     }
 
-    /// On a leader, sends each member the entries that its window allows. `rules` are those of the
-    /// cluster version in effect.
-    pub(crate) fn replicate(&mut self, rules: Rules) {
+    /// On a leader, sends each member the entries that its window allows. If it `announces`, the
+    /// followers may [commit](super::announcing) before it does.
+    pub(crate) fn replicate(&mut self, announces: bool) {
         if let Some(leading) = &mut self.leading {
-            if rules.commits_on_followers {
+            if announces {
                 leading.announce_durable(&mut self.local);
             }
             leading.replicate(&mut self.local);

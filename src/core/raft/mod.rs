@@ -56,7 +56,7 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::peer::{Level, Message};
-use kvorum_protocol::{Batch, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Quorum, Term};
+use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, NodeId, Quorum, Term};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -298,11 +298,6 @@ impl Raft {
     /// Notes the time of an event of the application.
     pub(crate) fn set_now(&mut self, now: &Now) {
         self.local.now = now.monotonic;
-    }
-
-    /// Returns the log time that a batch would get if it were sealed now.
-    pub(crate) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
-        self.local.log_time(now, cluster_version)
     }
 
     /// Returns the highest cluster version that a member supports; `None` before its handshake.

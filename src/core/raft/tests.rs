@@ -102,7 +102,7 @@ impl Cluster {
         }
         if raft.is_leader() {
             raft.continue_transfer();
-            raft.replicate(Rules::of(NEWEST));
+            raft.replicate(true);
         } else {
             raft.acknowledge();
         }
@@ -118,8 +118,10 @@ impl Cluster {
             }
         }
         for (to, frame) in std::mem::take(&mut self.member(id).ready().controls) {
-            let Control::Durability(frame) = frame else { panic!("no member has a read lease") };
-            if isolated != Some(id) && isolated != Some(to) {
+            if let Control::Durability(frame) = frame
+                && isolated != Some(id)
+                && isolated != Some(to)
+            {
                 self.member(to).sync_state_mut().receive_durability(id, frame);
             }
         }
@@ -254,7 +256,7 @@ fn only_a_follower_with_watchers_receives_a_commit_at_once() {
             let is_committed = cluster.member(id).log().committed() == index;
             assert_eq!(is_committed, id == leader || Some(id) == watching);
         }
-        cluster.member(leader).replicate(Rules::of(NEWEST));
+        cluster.member(leader).replicate(true);
         assert_eq!(cluster.member(leader).ready().messages, [], "it is sent once");
     }
 }

@@ -199,6 +199,41 @@ impl Leading {
         held.min(LogIndex(synced.0 + u64::from(local.config.unsynced_entries_max)))
     }
 
+    /// Asserts the four rules for a commit up to `index`, while a majority has synced only the
+    /// entries up to `synced`.
+    pub(super) fn assert_unsynced_commit(&self, local: &Local, synced: LogIndex, index: LogIndex) {
+        // The simulator must find an injected bug by its effect.
+        inject_bug!(if local.bug.is_some() {
+            return;
+        });
+        let RaftRole::Leader { first_index } = local.election.role() else {
+            unreachable!("only a leader counts copies")
+        };
+        let voters = local.election.voters().len();
+        let level = local.policy.level;
+        let has_confirmed = |at, count| self.held_at(local, at, count) >= index;
+        assert!(
+            level > Level::Always && has_confirmed(Level::Replicated, voters)
+                || level == Level::Relaxed && has_confirmed(level, majority(voters)),
+            "rule 1: entry {index} is confirmed under the dirty flags that {level:?} needs"
+        );
+        let barrier = local.policy.barrier;
+        assert!(
+            synced >= first_index.max(local.membership.index()).max(barrier)
+                && local.log.applied() >= barrier
+                && !local.syncs.is_demanded,
+            "rule 2: the barrier {barrier} is synced and applied before entry {index} is committed"
+        );
+        assert!(
+            index.0 - synced.0 <= u64::from(local.config.unsynced_entries_max),
+            "rule 3: entry {index} is within the bound after entry {synced}"
+        );
+        assert!(
+            local.policy.synced_commit < index,
+            "rule 4: a learner does not commit entry {index} before a majority has synced it"
+        );
+    }
+
     /// Chooses the level at which the leader commits.
     fn choose_level(&self, local: &Local) -> Level {
         let voters = || self.members.iter().filter(|member| member.is_voter);

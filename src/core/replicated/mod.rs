@@ -53,6 +53,9 @@ pub struct ReplicatedState {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
+    /// Until then, this leader lets no follower commit first, because a write at a limit waits for
+    /// the entries that a follower may have answered.
+    pub(crate) announces_from: Instant,
     pub(crate) delays: Delays,
     index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
@@ -85,6 +88,7 @@ impl ReplicatedState {
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
+            announces_from: Instant::default(),
             delays: Delays::default(),
             index_builds: IndexBuilds::default(),
             subscribers: subscribers::Subscribers::default(),
@@ -143,6 +147,19 @@ impl ReplicatedState {
         }
     }
 
+    /// On a leader, sends the other members their entries.
+    pub(crate) fn replicate(&mut self) {
+        let is_allowed = self.state.metadata.rules().commits_on_followers;
+        self.raft.replicate(is_allowed && self.announces_from <= self.raft.now());
+    }
+
+    /// Whether this leader has applied every entry whose reply a client of any member can have.
+    #[inline]
+    pub(crate) fn has_applied_all_answered(&self) -> bool {
+        let answered = self.raft.log().committed().max(self.raft.leadership().announced());
+        self.is_ready() && answered <= self.applied()
+    }
+
     /// Adds an entry to the open batch.
     #[inline(always)]
     pub(crate) fn push(&mut self, command: &Command<'_>) -> LogIndex {
@@ -167,7 +184,7 @@ impl ReplicatedState {
         })
     }
 
-    /// The log time that the next batch would get if this node sealed it now.
+    /// The log time that the next batch would get if the leader sealed it now.
     #[must_use]
     pub fn log_time_now(&self, now: &Now) -> LogTimeMs {
         self.raft.log_time(now, self.cluster_version())

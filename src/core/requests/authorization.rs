@@ -134,7 +134,6 @@ impl Requests {
     pub(crate) fn retain_reads(&mut self, mut keep: impl FnMut(ReplyTo, &OwnedRead) -> bool) {
         self.reads.retain(|read| keep(read.to, &read.read));
         self.queries.retain(&mut keep);
-        self.dry_runs.retain_reads(&mut keep);
         self.forwarding.retain_reads(keep);
     }
 }

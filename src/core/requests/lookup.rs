@@ -1,5 +1,6 @@
 //! Executes reads against the state.
 
+use kvorum_collections::Kind;
 use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
@@ -48,6 +49,16 @@ fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
     Ok(found.map_or(0, |item| item.value_len() as u64))
 }
 
+/// Returns the length of a string, or the mean size of the elements of a large collection.
+fn returned_bytes(item: &Item) -> usize {
+    match item.form().kind() {
+        None => item.value_len(),
+        Some(Kind::Json | Kind::Bloom) => 0,
+        Some(_) if item.is_cold() || item.large().is_none() => 0,
+        Some(_) => item.collection().map_or(0, |it| item.bytes() / it.len().max(1)),
+    }
+}
+
 /// Returns the size of the values that a read would return.
 pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
     let len = |(key, hash)| {
@@ -62,7 +73,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
         Read::Call(call) => {
             let db_index = state.metadata.db_index(call.database());
             let found = call.iter().skip(1).filter_map(|key| state.store.item(db_index, key));
-            found.filter(|item| item.is_string()).map(Item::value_len).sum()
+            found.map(returned_bytes).sum()
         }
         Read::Transaction(transaction) => {
             transaction.calls(true).map(|call| value_bytes(state, &Read::Call(call))).sum()

@@ -13,6 +13,7 @@ pub(crate) mod admission;
 pub(crate) mod authorization;
 mod dry_runs;
 pub(crate) mod forwarding;
+mod kept_replies;
 pub(crate) mod lookup;
 mod read_index;
 mod read_queue;
@@ -23,19 +24,20 @@ pub(crate) mod replica_wait;
 mod write_queue;
 mod writes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 
 use crate::legacy::forwards::Forwards;
-use crate::output::{Answer, Replies, ReplyTo};
+use crate::output::{Replies, ReplyTo};
 use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::requests::admission::Admission;
 use crate::requests::dry_runs::DryRuns;
 use crate::requests::forwarding::{Forwarding, Origins};
+use crate::requests::kept_replies::KeptReplies;
 use crate::requests::read_index::ReadQueries;
 use crate::requests::read_queue::PendingReads;
 use crate::requests::read_rounds::HeldReads;
@@ -55,7 +57,7 @@ pub(crate) struct Requests {
     times: WatchTimes,
     /// On a leader, the first read that is pinned to each recent entry, and that entry.
     pins: VecDeque<(ReplyTo, LogIndex)>,
-    pub(crate) dry_runs: DryRuns,
+    dry_runs: DryRuns,
     origins: Origins,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
@@ -142,36 +144,5 @@ impl Requests {
             ReadsSurviveLeadership,
             self.rounds = std::mem::take(&mut self.kept_rounds)
         );
-    }
-}
-
-/// The command replies of applied writes that still wait for a write quorum above the majority.
-#[derive(Default)]
-pub(crate) struct KeptReplies {
-    /// By entry index, each with the index at which the write took effect.
-    replies: BTreeMap<LogIndex, (LogIndex, Vec<u8>)>,
-}
-
-impl KeptReplies {
-    /// Keeps the reply of the write at `index`, and returns the answer that stands in for it.
-    pub(crate) fn keep(&mut self, index: LogIndex, version: LogIndex, reply: Vec<u8>) -> Answer {
-        self.replies.insert(index, (version, reply));
-        Answer::KeptReply { index }
-    }
-
-    /// Moves a kept reply to `values`, and returns the answer that refers to it. Returns any other
-    /// answer unchanged.
-    pub(crate) fn release(&mut self, answer: Answer, values: &mut Vec<u8>) -> Answer {
-        let Answer::KeptReply { index } = answer else { return answer };
-        let (version, mut reply) = self.replies.remove(&index).expect("the reply was kept");
-        let start = values.len();
-        values.append(&mut reply);
-        Answer::Reply { version, start, end: values.len() }
-    }
-
-    /// Drops all replies.
-    #[inline]
-    pub(crate) fn clear(&mut self) {
-        self.replies.clear();
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn watched_keys<'a>(
 /// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`
 /// is the hash of its key, if known.
 #[inline]
-pub(super) fn time_for(
+fn time_for(
     replicated: &mut ReplicatedState,
     read: &Read<'_>,
     hash: Option<KeyHash>,

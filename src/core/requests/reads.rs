@@ -85,6 +85,7 @@ fn answer_query(replicated: &mut ReplicatedState, FollowerQuery { by, id, index 
     // The follower cannot apply the read index until it learns that it is committed.
     replicated.raft.await_commit(Some(by), index);
     replicated.raft.send(by, Message::ReadIndexReply { term: replicated.raft.term(), id, index });
+    replicated.raft.send_log_time(by);
 }
 
 impl Requests {
@@ -121,9 +122,6 @@ impl Requests {
     ) -> Result<ReadOutcome<'a>, Refusal> {
         if shards.checks_slots(replicated) && !shards.admit_read_to_slots(replicated, read)? {
             return Ok(ReadOutcome::Later);
-        }
-        if self.dry_runs.has(context.to.connection) {
-            return Ok(self.hold_after_dry_run(replicated, now, context, read));
         }
         let is_immediate = self.may_read_now(replicated, context.options.quorum, context.after);
         if !(is_immediate && replicated.has_order_for(read))
@@ -190,8 +188,7 @@ impl Requests {
         };
         let is_applied = after.max(replicated.first_readable()) <= replicated.raft.log().applied()
             && !replicated.applying.is_paused();
-        let is_idle = self.forwarding.is_idle() && self.dry_runs.is_empty();
-        is_local && is_applied && !replicated.is_loading() && is_idle
+        is_local && is_applied && !replicated.is_loading() && self.forwarding.is_idle()
     }
 
     /// Refuses the pending reads of a follower that is behind or cut off. Their clients may have

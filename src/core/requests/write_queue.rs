@@ -174,10 +174,10 @@ impl PendingWrites {
         self.common.len() + self.others.iter().map(|queue| queue.writes.len()).sum::<usize>()
     }
 
-    /// Whether any write has a W other than a majority.
+    /// Returns the index of the first write whose W is not a majority.
     #[inline]
-    pub fn has_others(&self) -> bool {
-        self.others.iter().any(|queue| !queue.writes.is_empty())
+    pub fn first_other(&self) -> Option<LogIndex> {
+        self.others.iter().filter_map(|queue| queue.writes.front()).map(|write| write.index).min()
     }
 
     /// Takes a write whose W is reached: `held_by(w)` is the last entry that so many voters hold
@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(pending.take_other(two_hold), Some((to(1), written(1))));
         assert_eq!(pending.take_other(two_hold), None, "the third copy is missing");
         assert_eq!(pending.take_other(all_hold), Some((to(3), written(3))));
-        assert!(!pending.has_others());
+        assert_eq!(pending.first_other(), None);
     }
 
     #[test]
@@ -335,7 +335,7 @@ mod tests {
         assert_eq!(pending.take_other(held(2)), Some((to(2), written(2))));
         assert_eq!(pending.take_other(held(2)), None);
         assert_eq!(pending.take_other(held(4)), Some((to(4), written(4))));
-        assert!(!pending.has_others());
+        assert_eq!(pending.first_other(), None);
     }
 
     #[test]

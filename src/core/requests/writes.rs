@@ -65,7 +65,6 @@ impl Requests {
         (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
     ) -> WriteOutcome {
-        assert!(!self.dry_runs.has(to.connection), "a write does not overtake a dry run");
         let needed = match self.admission.admit(replicated, command, options) {
             Ok(needed) => needed,
             // The leader would hold a forwarded write, which would then have an open outcome.
@@ -89,7 +88,7 @@ impl Requests {
         };
         if self.has_queued_writes(replicated) && changes_users(command) {
             // A series of user changes must not starve the writes that the previous one has held.
-            self.append_queued_writes(replicated, shards, now);
+            self.append_queued_writes(replicated, shards);
         }
         if to.forwards && !self.forwarding.is_idle() {
             return replicated.delay(Delay::LeaderChange);
@@ -140,8 +139,9 @@ impl Requests {
 
     /// Answers the writes whose W is not a majority.
     pub(crate) fn answer_other_writes(&mut self, replicated: &ReplicatedState, out: &mut Output) {
-        if !self.writes.has_others() || !replicated.raft.is_leader() {
-            self.kept_replies.clear();
+        let first = self.writes.first_other().filter(|_| replicated.raft.is_leader());
+        self.kept_replies.drop_before(first);
+        if first.is_none() {
             return;
         }
         let all = replicated.raft.voters().len();

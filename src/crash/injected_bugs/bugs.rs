@@ -81,6 +81,8 @@ pub enum Bug {
     AnnouncementSurvivesTerm,
     /// A read at the leader does not wait for the entries that a follower may have committed.
     ReadMissesAnnouncedWrite,
+    /// A follower's reads and dry runs have the time of its last entry.
+    TimeStandsStillAtFollower,
     /// A follower reports a read as pinned, but executes it after its barrier.
     ReadNotPinned,
     /// A former leader sends a write to its successor, although it has answered its pinned reads.
@@ -384,11 +386,12 @@ impl Bug {
     ];
 
     /// The bugs of the paths that save a request a wait.
-    pub const OF_SHORTCUTS: [Bug; 6] = [
+    pub const OF_SHORTCUTS: [Bug; 7] = [
         Bug::DryRunWithoutRead,
         Bug::FollowerCountsAmongFive,
         Bug::FollowerCountsInOldTerm,
         Bug::ReadMissesAnnouncedWrite,
+        Bug::TimeStandsStillAtFollower,
         Bug::ReadNotPinned,
         Bug::PinnedWriteResent,
     ];

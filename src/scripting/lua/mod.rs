@@ -109,6 +109,8 @@ pub struct Interpreter {
     room: Buffers,
     /// The functions registered by the last compiled library.
     pub functions: Vec<Function>,
+    /// Whether the last script has used `math.random` or `math.randomseed`.
+    pub has_drawn: bool,
 }
 
 // SAFETY: the pointers in `lua` are into the arena, which moves to another thread as a whole.
@@ -126,6 +128,7 @@ impl Interpreter {
             lua,
             room: Buffers::default(),
             functions: Vec::new(),
+            has_drawn: false,
         })
     }
 
@@ -163,6 +166,7 @@ impl Interpreter {
             function_bytes: 0,
             out,
         };
+        self.has_drawn = false;
         let mut ended = self.compile(&mut run, start.steps);
         if ended == Ended::Answered && has_keys {
             // A library may call `redis.setresp` while it loads, which a cached image skips.
@@ -171,6 +175,7 @@ impl Interpreter {
             header.random = start.random;
             header.run = (&raw mut run).cast();
             ended = self.call(begin, Ended::Answered);
+            self.has_drawn = self.arena.header().random != start.random;
         }
         let Run { args, mut reply, mut text, functions, out, .. } = run;
         self.functions = functions;

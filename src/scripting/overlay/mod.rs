@@ -157,6 +157,11 @@ impl<'a> WriteOverlay<'a> {
         self.bytes > 0
     }
 
+    /// Returns the state of its random numbers, which is the seed until one is drawn.
+    pub fn random_state(&self) -> u64 {
+        self.random.get()
+    }
+
     fn next_random(&self) -> u64 {
         self.random.update(|random| random.wrapping_add(PATTERN));
         mix(self.random.get(), self.random.get().rotate_left(32) | 1)

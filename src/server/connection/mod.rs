@@ -30,7 +30,7 @@ use crate::auth::{Answer, Users};
 use crate::frontends::{Frontend, Port, Protocol as _};
 use crate::output::{Outbox, OutboxPool};
 use crate::request::{
-    ClientState, ClientView, PasswordCheck, Pause, Served, ServerContext, TurnContext,
+    ClientState, ClientView, Freshness, PasswordCheck, Pause, Served, ServerContext, TurnContext,
     is_group_login,
 };
 
@@ -269,7 +269,7 @@ impl Connection {
         if let Some(reason) = self.rejection {
             return self.reject(reason, turn, read_buffer, pool);
         }
-        if self.awaits_backlog {
+        if self.awaits_backlog || self.client.freshness == Freshness::Awaited {
             return Next::Wait;
         }
         if self.must_read_first(turn.server) {
@@ -362,6 +362,9 @@ impl Connection {
     fn after_serving(&mut self, turn: &TurnContext<'_>, pool: &mut OutboxPool) -> Next {
         let now = turn.now.monotonic;
         self.client.served_at = now;
+        if matches!(self.pause, Pause::NeedMore { .. }) {
+            self.client.freshness = Freshness::Unknown;
+        }
         let waits_for_input =
             matches!(self.pause, Pause::NeedMore { .. }) && self.pending_input.is_empty();
         match self.pause {
@@ -432,6 +435,9 @@ impl Connection {
             // Its last write may be lost, so reads must not wait for that index.
             self.client.last_write = LogIndex(0);
         }
+        if std::mem::take(&mut self.client.awaits_unlogged_write) {
+            self.client.last_unlogged_write = applied;
+        }
         if self.frontend.is_settled() {
             self.client.on_all_answered();
         }
@@ -449,6 +455,7 @@ impl Connection {
     /// under an earlier leader.
     pub fn note_write_indexes_write(&mut self, index: LogIndex) {
         self.client.last_write = index;
+        self.client.awaits_unlogged_write = false;
     }
 
     /// Releases the output and the request that wait for a [round](crate::presence).
@@ -496,9 +503,14 @@ impl Connection {
         self.client.access.is_checked = true;
     }
 
-    /// Stores the result of a password job. The connection must then be served again.
+    /// Stores the result of a password job or of a barrier. The connection must then be served
+    /// again.
     pub fn wake(&mut self, answer: Answer) {
-        self.client.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
+        if self.client.freshness == Freshness::Awaited {
+            self.client.freshness = Freshness::Confirmed;
+        } else {
+            self.client.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
+        }
     }
 
     /// Confirms a provisional login that precedes the barrier with this number.
@@ -554,6 +566,8 @@ impl Connection {
                 resp.report_errors(&mut server.observers.commands);
                 resp.report_large_replies(&mut self.outbox.measured, &mut server.control.slow_log);
                 sizes.queued_bytes = resp.count_queued_bytes();
+                sizes.bytes += resp.held_reply_bytes();
+                sizes.unread_bytes += resp.held_reply_bytes();
             }
             Frontend::Service(it) => {
                 let (input, output) = it.handle.service.borrow().held_bytes(self.client.id);

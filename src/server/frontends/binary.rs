@@ -169,12 +169,13 @@ impl BinaryFrontend {
             min_version: head.min_version,
             hash: next.hash,
             is_authorized: false,
-            needs_entry: false,
+            is_alone: out.is_last && self.waiting == 0,
             is_concurrent: true,
             version: None,
             is_node_command: is_node_command(command),
             command,
             is_costly: false,
+            may_return_value: command.may_return_value(),
             with_collections: head.with_collections,
         };
         let applied = turn.node.applied();

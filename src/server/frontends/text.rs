@@ -186,7 +186,9 @@ impl TextFrontend {
             self.resp_mode = self.resp_mode.filter(|_| is_greeting(&rest[..length], &limits));
             let with_collections =
                 matches!(line, Ok(Line::Call(Call::Watch { with_collections: true, .. })));
-            let options = RequestOptions { with_collections, ..RequestOptions::default() };
+            let is_alone = length == rest.len() && self.replies.is_empty();
+            let options =
+                RequestOptions { with_collections, is_alone, ..RequestOptions::default() };
             let request = match line {
                 Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
                 Ok(Line::Help) => Err(None),

@@ -420,7 +420,7 @@ impl Peers {
             return Ok(());
         }
         if let Some(control) = Control::decode_frame(frame)? {
-            node.receive_control(from, control);
+            node.receive_control(now, from, control);
             return Ok(());
         }
         match wire::decode(frame)? {

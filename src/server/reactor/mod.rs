@@ -441,6 +441,7 @@ impl Host for Reactor {
     fn reply(&mut self, now: &Now) -> Result<(), Fatal> {
         self.clients.note_applied(now, &mut self.group.replica);
         self.deliver_replies();
+        self.clients.evict_if_full(now.monotonic, &mut self.group.replica);
         Ok(())
     }
 

@@ -45,9 +45,6 @@ impl ClientState {
         call: Call<'_>,
         options: &RequestOptions,
     ) -> Result<Execution, Response<'t>> {
-        if !self.submit_dry_runs(turn) {
-            return Ok(Execution::Later);
-        }
         let (group, level) =
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
         let stamp = turn.server.latencies.stamp(group);
@@ -64,6 +61,8 @@ impl ClientState {
         match turn.waiters.block(turn.now, turn.node, request) {
             BlockResult::Waiting => {
                 self.admission_deadline = None;
+                // A pop that times out has no entry.
+                self.awaits_unlogged_write = group == Group::Write && !options.is_concurrent;
                 Ok(count_pending(turn))
             }
             BlockResult::Write => self.write(turn, tag, command, options),

@@ -72,9 +72,11 @@ impl ClientState {
         let needs_user =
             self.access.is_restricted || uses_leases(request) && self.user() != DEFAULT;
         let (mut message, mut scratch) = (String::new(), Vec::new());
-        let denial = (needs_user && !options.is_authorized)
-            .then(|| self.authorize_request(turn, request))
-            .flatten();
+        let is_denied = needs_user && !options.is_authorized && !self.permits(request);
+        if is_denied && !self.access.needs_login() && !self.has_fresh_state(turn) {
+            return Execution::Password;
+        }
+        let denial = is_denied.then(|| self.authorize_request(turn, request)).flatten();
         let refusal = match denial {
             Some(denial) => Some(refusal_response(&denial, &mut message)),
             None => self.check_reach(turn, request).map(|refusal| {

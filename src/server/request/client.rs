@@ -6,10 +6,10 @@ use kvorum_core::Instant;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum};
 use kvorum_replica::index_pause::WriteWindow;
 
-use super::PasswordCheck;
 use super::backups::SnapshotForm;
 use super::turn::{Pause, TurnContext, WAITING_MAX};
 use super::window::Window;
+use super::{Freshness, PasswordCheck};
 use crate::admission::QuotaHandle;
 use crate::auth::Access;
 use crate::output::OUTBOX_BYTES_SOFT;
@@ -30,9 +30,15 @@ pub struct ClientState {
     pub served_at: Instant,
     /// The index of its last write, which its reads wait for.
     pub last_write: LogIndex,
+    /// The applied index at which its last write without an entry was answered. `WAIT` covers it.
+    pub last_unlogged_write: LogIndex,
+    /// Whether its only pending request is a write that may be answered without an entry.
+    pub awaits_unlogged_write: bool,
+    /// Whether it has sent a write at a limit that may free space, and may still be pending.
+    pub(super) may_free_space: bool,
     /// The largest value among its unapplied writes, as of the last check.
     pub(super) unapplied_value_bytes: usize,
-    /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
+    /// Estimated reply bytes of its waiting requests. Reset when nothing waits.
     pub waiting_bytes: usize,
     /// Its pending commands whose work has no bound.
     pub(super) window: Window,
@@ -66,6 +72,8 @@ pub struct ClientState {
     pub address_quota: Option<QuotaHandle>,
     /// Its pending password check, if any.
     pub password_check: Option<Box<PasswordCheck>>,
+    /// Whether the node has caught up with the users and settings since its input arrived.
+    pub freshness: Freshness,
     /// The form in which it receives snapshots.
     pub(super) snapshot_form: SnapshotForm,
 }
@@ -87,6 +95,9 @@ impl ClientState {
             since: now,
             served_at: now,
             last_write: LogIndex(0),
+            last_unlogged_write: LogIndex(0),
+            awaits_unlogged_write: false,
+            may_free_space: false,
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
             window: Window::new(),
@@ -105,6 +116,7 @@ impl ClientState {
             access,
             address_quota: None,
             password_check: None,
+            freshness: Freshness::Unknown,
             snapshot_form: SnapshotForm::Stored,
         }
     }

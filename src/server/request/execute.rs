@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, uses_leases};
-use kvorum_commands::drops_index;
-use kvorum_commands::{CommandNumber, ExportCommand};
+use kvorum_commands::{CommandNumber, ExportCommand, MemoryNeed, drops_index, returns_value};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
@@ -43,7 +43,8 @@ pub enum Execution {
     /// Not executed: the core is at capacity, or a value is being fetched. The frontend leaves the
     /// request in its input and returns `Pause::Backlog`, which puts the connection in the backlog.
     Later,
-    /// Not executed: a password is being hashed. Retry when the connection is woken.
+    /// Not executed: a password is being hashed, or the node is catching up with the users. Retry
+    /// when the connection is woken.
     Password,
 }
 
@@ -56,8 +57,9 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
     /// A read waits until this index is applied.
     pub min_version: LogIndex,
-    /// A write is logged even if it changes nothing.
-    pub needs_entry: bool,
+    /// The request is the last one of the input, and its connection has nothing pending. Only then
+    /// may a write get a dry run, during which the connection pauses.
+    pub is_alone: bool,
     /// The requests of the connection are independent: a search may see later writes, and no
     /// window makes one wait for the others.
     pub is_concurrent: bool,
@@ -75,6 +77,8 @@ pub struct RequestOptions {
     pub command: CommandNumber,
     /// The call [may take long](CommandNumber::is_costly).
     pub is_costly: bool,
+    /// The call [may return a stored value](CommandNumber::may_return_value).
+    pub may_return_value: bool,
     /// A watch also reports the changes of collections.
     pub with_collections: bool,
     /// The core times a read whose reply comes later.
@@ -104,7 +108,15 @@ impl ClientState {
             self.awaits_deletion = true;
             self.pause_until_answered();
         }
-        if !is_waiting || options.is_concurrent {
+        if !is_waiting {
+            return outcome;
+        }
+        if let Request::Write(command) = request
+            && (options.may_return_value || matches!(command.op, Op::Transaction(_)))
+        {
+            self.expect_values(turn, &command.op);
+        }
+        if options.is_concurrent {
             return outcome;
         }
         if let Request::Write(command) = request
@@ -123,6 +135,21 @@ impl ClientState {
             _ => {}
         }
         outcome
+    }
+
+    /// Counts the stored values that a pending write returns, as those of a read are counted. The
+    /// connection then pauses before their replies can exceed its buffer.
+    #[inline(never)]
+    fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
+        let unapplied_bytes = self.largest_unapplied_value(turn);
+        let bytes = |call| turn.node.value_bytes(&Read::Call(call));
+        self.waiting_bytes += match *op {
+            Op::Call(call) if returns_value(call) => bytes(call) + unapplied_bytes,
+            Op::Transaction(all) => {
+                all.calls(true).filter(|it| returns_value(*it)).map(bytes).sum()
+            }
+            _ => 0,
+        };
     }
 
     fn count_costly(&mut self, turn: &TurnContext<'_>) {
@@ -233,16 +260,19 @@ impl ClientState {
                     outcome => outcome,
                 }
             }
-            _ if options.needs_entry || self.access.is_group => {
+            _ if !options.is_alone || self.access.is_group => {
                 self.write(turn, tag, command, options)
             }
             _ => match self.dry_run(turn, tag, command, options) {
                 DryRunOutcome::Ready(response) => {
                     emit(&response, None);
+                    self.last_unlogged_write = turn.node.applied();
                     turn.server.latencies.answer(Group::of(command));
                     return Execution::Answered;
                 }
                 DryRunOutcome::Waiting => {
+                    self.awaits_unlogged_write = true;
+                    self.pause_until_answered();
                     self.note_if_needs_all_keys(turn, tag, &Request::Write(*command));
                     return count_pending(turn);
                 }
@@ -355,12 +385,9 @@ impl ClientState {
         wait: &kvorum_commands::Wait,
         emit: impl FnOnce(&Response<'_>),
     ) -> Execution {
-        if !self.submit_dry_runs(turn) {
-            return Execution::Later;
-        }
         let wait = Wait {
             // Without a write, wait for the first entry, which every replica has.
-            index: self.last_write.max(LogIndex(1)),
+            index: self.last_write.max(self.last_unlogged_write).max(LogIndex(1)),
             here: wait.here,
             others: wait.others,
             timeout: wait.timeout_ms.map(Duration::from_millis),
@@ -410,13 +437,6 @@ impl ClientState {
         outcome
     }
 
-    /// Submits the connection's undecided writes, which the next request must not overtake. Returns
-    /// false if some remain.
-    #[inline]
-    pub fn submit_dry_runs(&mut self, turn: &mut TurnContext<'_>) -> bool {
-        turn.node.shortcuts().submit_dry_runs(turn.now, self.id, &mut self.last_write)
-    }
-
     /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
     ///
     /// # Errors
@@ -429,6 +449,11 @@ impl ClientState {
         command: &Command<'_>,
         options: &RequestOptions,
     ) -> Result<Execution, Response<'t>> {
+        if turn.node.replicated().gauges().are_checked()
+            && self.awaits_freed_space(turn, command, options.timeout)
+        {
+            return Ok(Execution::Later);
+        }
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
         // A write that needs all keys waits while the store is being split: its entry could follow
@@ -436,9 +461,6 @@ impl ClientState {
         let is_fenced = is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command));
         let outcome = if is_fenced {
             turn.node.clients().delay(Delay::SlotMove)
-        } else if !self.submit_dry_runs(turn) {
-            let delay = turn.node.replicated().delays().current(turn.now.monotonic);
-            WriteOutcome::Later(delay.unwrap_or(Delay::Applying))
         } else if self.access.is_group && !turn.node.leads() {
             // The core forwards some commands for any client.
             WriteOutcome::Refused(turn.node.raft().election().not_leader())
@@ -474,6 +496,27 @@ impl ClientState {
             }
             refusal => self.refused(turn, refusal),
         })
+    }
+
+    /// Whether a write at a limit must wait, because an earlier write of its pipeline may free the
+    /// space for it.
+    #[inline(never)]
+    fn awaits_freed_space(
+        &mut self,
+        turn: &TurnContext<'_>,
+        command: &Command<'_>,
+        timeout: Option<Duration>,
+    ) -> bool {
+        if !turn.node.is_at_limit(command) {
+            return false;
+        }
+        if MemoryNeed::of(&command.op, NEWEST, None) < MemoryNeed::Script {
+            self.may_free_space = true;
+            return false;
+        }
+        self.may_free_space =
+            self.may_free_space && self.await_own_writes(turn, timeout) == Ok(false);
+        self.may_free_space
     }
 
     /// Returns the quorum and the timeout of a write.

@@ -114,6 +114,12 @@ impl ClientState {
         self.access.rules().is_some_and(|it| it.permits_sentinel_subscription(args))
     }
 
+    /// Whether the applied users permit a request of any protocol.
+    pub fn permits(&self, request: &Request<'_>) -> bool {
+        matches!(request, Request::Auth { .. })
+            || self.access.rules().is_some_and(|user| user.permits_request(request).is_ok())
+    }
+
     /// Authorizes a request of any protocol. Returns the refusal, if any.
     pub fn authorize_request(
         &self,

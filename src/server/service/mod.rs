@@ -20,7 +20,7 @@ pub use crate::auth::{Access, EtcdNeed, is_same_secret, sha256};
 pub use crate::clock::monotonic;
 pub use crate::discovery::member_changes::NOT_IN_SYNC;
 pub use crate::output::{Grant, OutputMemory, free_later, response_bytes_max};
-pub use crate::request::{Login, Pause, Served, Unhashed};
+pub use crate::request::{Freshness, Login, Pause, Served, Unhashed};
 pub use crate::stats::histogram::{Histogram, micros};
 pub use crate::stats::observers::{ACCEPTED, DONE};
 pub use crate::stats::process::ProcessUse;

@@ -76,7 +76,8 @@ fn words_of(command: &str) -> Vec<String> {
     parts.flat_map(words).collect()
 }
 
-/// Applies a command. Returns whether it has changed nothing, and yet has needed its entry.
+/// Applies a command. Returns whether it has needed its entry, although it has neither changed
+/// anything nor drawn a random number.
 fn is_logged_in_vain(replica: &mut Replica, words: &[String], mode: &str) -> bool {
     let script = ["EVAL", "return redis.pcall(unpack(ARGV))", "0"];
     let script = script.into_iter().filter(|_| mode == "script");
@@ -96,11 +97,10 @@ fn is_logged_in_vain(replica: &mut Replica, words: &[String], mode: &str) -> boo
     replica.apply(op);
     let is_unchanged = keys == keys_of(&replica.state);
     if let Some(dry) = &dry {
-        let is_random = is_random(&Command::new(op));
         assert!(is_unchanged, "{words:?}, {mode}");
-        assert!(is_random || *dry == result(&replica.state, Applied::Replied), "{words:?}, {mode}");
+        assert_eq!(*dry, result(&replica.state, Applied::Replied), "{words:?}, {mode}");
     }
-    is_unchanged && dry.is_none()
+    is_unchanged && dry.is_none() && !is_random(&Command::new(op))
 }
 
 mod long {
@@ -131,9 +131,7 @@ mod long {
                         }
                         if let Some((dry, keys)) = before {
                             let command = entry.command;
-                            if !is_random(&command) {
-                                assert_eq!(dry, result(state, outcome.applied), "{command:?}");
-                            }
+                            assert_eq!(dry, result(state, outcome.applied), "{command:?}");
                             let after = live_keys(state, time);
                             let lost = Vec::from_iter(keys.iter().filter(|it| !after.contains(it)));
                             assert!(keys == after, "{command:?} has changed {lost:?}");

@@ -5,6 +5,7 @@ mod bytes;
 mod commands;
 mod crowds;
 mod readers;
+mod replies;
 mod watchers;
 
 use std::thread;

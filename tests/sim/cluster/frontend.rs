@@ -18,6 +18,9 @@ use crate::world::{Checked, Place, ensure};
 /// How late a reply may be. The core checks its timeouts every 10 ms, and turns take time.
 const REPLY_SLACK: Time = 60 * MILLISECOND;
 
+/// How far a member's time may lag, if the frame with the leader's time is late.
+const TIME_SLACK_MS: u64 = 20;
+
 /// The connections of one process.
 #[derive(Default)]
 pub struct Frontend {
@@ -113,6 +116,16 @@ impl World {
     ) -> Served<Outcome> {
         self.test.clients.op_mut(number).members_version = node.raft().membership().version();
         let op = self.test.clients.op(number);
+        // As in the server, only a lone write gets a dry run, and its connection then pauses.
+        let waiting = self.machines[place].requests.waiting.keys();
+        let mut pending = waiting
+            .map(|number| self.test.clients.op(*number))
+            .filter(|it| it.connection == op.connection)
+            .peekable();
+        let is_alone = pending.peek().is_none();
+        if pending.any(|it| it.is_dry) {
+            return Served::Later;
+        }
         let to = ReplyTo { forwards: self.forwards(op), ..ReplyTo::new(op.connection, number) };
         let options = Options { quorum: op.quorum, timeout: None };
         let session = self.test.clients.session_write(op).map(|session_write| session_write.name);
@@ -127,14 +140,13 @@ impl World {
         let mut is_dry = false;
         let mut write = |node: &mut Node, op: Op<'_>| {
             let (command, mut scratch) = (Command { session, op }, Vec::new());
-            is_dry = true;
-            match node.shortcuts().dry_run(now, &context, (&command, None), &mut scratch) {
-                DryRunOutcome::Ready(reply) => return Served::Now(Outcome::of_response(reply)),
-                DryRunOutcome::Waiting => return Served::Waiting,
-                DryRunOutcome::NeedsEntry => is_dry = false,
-            }
-            if !node.shortcuts().submit_dry_runs(now, to.connection, last_write) {
-                return Served::Later;
+            if is_alone {
+                is_dry = true;
+                match node.shortcuts().dry_run(now, &context, (&command, None), &mut scratch) {
+                    DryRunOutcome::Ready(reply) => return Served::Now(Outcome::of_response(reply)),
+                    DryRunOutcome::Waiting => return Served::Waiting,
+                    DryRunOutcome::NeedsEntry => is_dry = false,
+                }
             }
             let outcome = node.write(now, to, &command, &options);
             if let WriteOutcome::Waiting(index) = outcome {
@@ -187,6 +199,12 @@ impl World {
         let effects = self.test.checks.ledger().effects();
         if is_read && op.is_strict() {
             self.test.checks.has_applied(place, op.committed)?;
+        }
+        if is_dry && !self.options.holds_version {
+            let (seen, due) = (core.state().read_time, self.read_time(op));
+            let what = format_args!("request {number} has run at {seen:?}, and began at {due:?}");
+            let is_current = seen.0 + TIME_SLACK_MS >= due.0;
+            self.machines[place].ensure(is_current, "a dry run sees the leader's time", what)?;
         }
         if !is_dry && !matches!(outcome, Outcome::Refused(_)) {
             self.answers_commands(place, number, &outcome, core.applied())?;

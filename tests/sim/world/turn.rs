@@ -223,7 +223,7 @@ impl<T: Test> SimulatedHost<'_, T> {
                     what,
                 )?;
             }
-            Input::Control(from, control) => node.receive_control(from, control),
+            Input::Control(from, control) => node.receive_control(now, from, control),
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));

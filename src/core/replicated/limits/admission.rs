@@ -7,10 +7,10 @@
 //! A command may store much more than its encoded size. That is caught where it is applied
 //! (`state/apply/limits.rs`), with the limits that the leader records in each batch.
 
-use kvorum_commands::MemoryNeed;
+use kvorum_commands::{DatabaseLimit, MemoryNeed, has_database};
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
-use kvorum_protocol::{Command, Request};
+use kvorum_protocol::{Command, NodeId, Request};
 use kvorum_state::store::Size;
 use kvorum_state::store::tier::{Pressure, Tier};
 
@@ -43,6 +43,12 @@ pub(crate) fn check_limits(
     command: &Command<'_>,
 ) -> Verdict {
     let may_wait = sender != Sender::Legacy;
+    // The write may follow the reply to a deletion. The announcements pause, so that this wait ends
+    // under any load.
+    if may_wait && !replicated.has_applied_all_answered() && may_be_refused(replicated, command) {
+        replicated.announces_from = replicated.raft.now().after(replicated.config.election_timeout);
+        return Err(cause_of_pending(replicated).into());
+    }
     if !replicated.state.store.limits.is_empty() {
         databases::check(replicated, sender, command)?;
     }
@@ -53,6 +59,33 @@ pub(crate) fn check_limits(
         check_value_files(replicated, may_wait, command)?;
     }
     Ok(())
+}
+
+/// Whether a limit may refuse a write, or the commands of its script, on the applied state.
+pub(crate) fn may_be_refused(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+    is_at_limit(replicated, command) && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
+}
+
+/// Whether a write finds no space under a limit, and eviction cannot help. A member that is not the
+/// leader also goes by the leader's report, because their settings may differ.
+pub(crate) fn is_at_limit(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+    let gauges = replicated.gauges();
+    let bytes = || command.encoded_len() as u64;
+    let refuses = |(gauge, can_evict): (Gauge, bool)| {
+        !can_evict && !gauge.fits(false, gauges.pending_bytes(), || bytes() + 1)
+    };
+    let refuses_in_database = |(number, limit, gauge): (u8, DatabaseLimit, Gauge)| {
+        let can_evict = limit.policy.evicts_any() && bytes() <= gauge.max;
+        has_database(&command.op, number) && refuses((gauge, can_evict))
+    };
+    let is_full_at = |leader: NodeId| {
+        let conditions = replicated.raft.health().conditions_of(leader);
+        Resource::ALL.iter().any(|resource| conditions.has(resource.condition()))
+    };
+    gauges.checked().map(|gauge| gauges.with_build(gauge)).any(refuses)
+        || gauges.of_databases().any(refuses_in_database)
+        || replicated.tier_pressure() == Some(Pressure::DiskFull)
+        || !replicated.raft.is_leader() && replicated.raft.leader().is_some_and(is_full_at)
 }
 
 #[inline(always)]

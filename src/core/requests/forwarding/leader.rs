@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
+use kvorum_protocol::limits::{FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
@@ -170,11 +170,10 @@ fn is_valid(command: &Command<'_>) -> bool {
 }
 
 impl Requests {
-    /// Takes a member's writes, or answers its probe.
+    /// Queues a member's writes for the next poll, or answers its probe.
     pub(crate) fn on_forward(
         &mut self,
         replicated: &mut ReplicatedState,
-        shards: &mut Shards,
         now: &Now,
         from: NodeId,
         forward: Forward,
@@ -205,18 +204,12 @@ impl Requests {
         }
         let repeated = usize::try_from(received - first).unwrap_or(usize::MAX);
         inject_bug!(replicated, AppendsRepeatedForward, repeated = 0);
-        let is_large = commands.iter().any(|command| command.len() > BATCH_BYTES_SOFT);
         for command in commands.into_iter().skip(repeated) {
             *queued_bytes += command.len();
             origin.queue.push_back(command);
         }
         replicated.update_read_time(now);
-        if is_large {
-            // Checking it takes long, and the server can send keepalives only during a tick.
-            self.forwarding.retry_at = replicated.raft.now();
-        } else {
-            self.append_queued_writes(replicated, shards, now);
-        }
+        self.forwarding.retry_now(replicated);
     }
 }
 

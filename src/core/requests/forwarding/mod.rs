@@ -50,7 +50,7 @@ use crate::requests::forwarding::replication::Replication;
 use crate::requests::forwarding::writes::Writes;
 use crate::requests::read_queue::{OwnedRead, TimeoutScan};
 use crate::shards::Shards;
-use crate::time::{Instant, Now};
+use crate::time::Instant;
 
 pub(crate) use handover::UnansweredRead;
 pub(crate) use leader::Origins;
@@ -100,6 +100,12 @@ impl Forwarding {
     #[inline]
     pub(crate) fn has_sent(&self) -> bool {
         self.writes.has_sent()
+    }
+
+    /// Makes the next poll of a leader append the queued writes.
+    #[inline]
+    pub(crate) fn retry_now(&mut self, replicated: &ReplicatedState) {
+        self.retry_at = replicated.raft.now();
     }
 
     /// Returns the time of the next timeout.
@@ -171,24 +177,21 @@ impl Requests {
         &mut self,
         replicated: &mut ReplicatedState,
         shards: &mut Shards,
-        now: &Now,
     ) {
-        if self.has_queued_writes(replicated) {
-            self.forwarding.append_own_writes(
-                replicated,
-                shards,
-                &mut self.admission,
-                &mut self.replies,
-                now,
-            );
-            self.origins.append_forwarded_writes(replicated, shards, &mut self.admission, now);
-            let delay =
-                if self.has_queued_writes(replicated) { ADMISSION_RETRY } else { Duration::ZERO };
-            self.forwarding.retry_at = replicated.raft.now().after(delay);
-        }
+        let now = &replicated.raft.last_now();
+        let Requests { forwarding, admission, replies, origins, .. } = self;
+        forwarding.append_own_writes(replicated, shards, admission, replies, now);
+        origins.append_forwarded_writes(replicated, shards, admission, now);
+        self.forwarding.retry_at = now.monotonic.after(ADMISSION_RETRY);
     }
 
-    /// Whether the next tick of this leader has forwarded writes to append.
+    /// Whether this poll must append queued writes: once for each tick and each arrival.
+    #[inline]
+    pub(crate) fn has_due_writes(&self, replicated: &ReplicatedState) -> bool {
+        self.has_queued_writes(replicated) && self.forwarding.retry_at <= replicated.raft.now()
+    }
+
+    /// Whether this leader has forwarded writes to append.
     #[inline]
     pub(crate) fn has_queued_writes(&self, replicated: &ReplicatedState) -> bool {
         replicated.raft.is_leader()

@@ -12,6 +12,7 @@ use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::requests::forwarding::Forwarding;
 use crate::requests::forwarding::writes::forwarding_leader;
+use crate::requests::kept_replies::{DROPPED, KEPT_BYTES_SOFT, LONG_BYTES_MIN};
 use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::Instant;
@@ -81,7 +82,12 @@ impl Forwarding {
         answer: Answer,
         reply: Vec<u8>,
     ) {
-        let write = AppliedWrite { to, deadline, index, voters, answer, reply };
+        let mut write = AppliedWrite { to, deadline, index, voters, answer, reply };
+        let kept = self.replication.writes.iter().map(|write| write.reply.len());
+        if write.reply.len() >= LONG_BYTES_MIN && kept.sum::<usize>() >= KEPT_BYTES_SOFT {
+            write.answer = DROPPED;
+            write.reply = Vec::new();
+        }
         self.replication.writes.push(write);
         self.timeouts.note(deadline);
         self.poll_soon(replicated);

@@ -11,7 +11,7 @@ use super::credentials::Credentials;
 use super::exchange::Exchange;
 use super::queue::Reply;
 use super::scope::{Scope, Shared, Step};
-use crate::service::{Access, Client, Host, Pause};
+use crate::service::{Access, Client, Freshness, Host, Pause};
 
 /// A body must arrive in this time, plus one second for each of this many bytes.
 const BODY_TIMEOUT: Duration = Duration::from_mins(1);
@@ -36,8 +36,8 @@ struct Current {
     keeps_alive: bool,
     /// Whether the client waits for `100 Continue`.
     expects_continue: bool,
-    /// Whether its token waits for a barrier.
-    awaits_users: bool,
+    /// The barrier that precedes the check of a new token, or a denial.
+    users: Freshness,
     /// Its user, once the token is checked.
     access: Option<Access>,
     /// Present once the body is complete.
@@ -107,7 +107,7 @@ impl Connection {
         match &mut current.exchange {
             Some(exchange) => exchange.on_reply(reply),
             // Without a quorum the applied users decide, so that stale reads still work.
-            None => current.awaits_users = false,
+            None => current.users = Freshness::Confirmed,
         }
     }
 
@@ -193,7 +193,7 @@ impl Connection {
             began: host.now(),
             keeps_alive: head.keeps_alive,
             expects_continue: head.lists("expect", "100-continue") && !head.is_http_1_0,
-            awaits_users,
+            users: if awaits_users { Freshness::Awaited } else { Freshness::Unknown },
             access: route.is_public().then(|| host.users().anonymous_access()),
             exchange: None,
             stamp: None,
@@ -210,7 +210,7 @@ impl Connection {
         input: &mut &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Step, Response> {
-        if current.awaits_users {
+        if current.users == Freshness::Awaited {
             return Ok(Step::Wait(Pause::Replies, Instant::NEVER));
         }
         if !current.route.is_public()
@@ -224,14 +224,27 @@ impl Connection {
         {
             return Ok(step);
         }
-        let Current { route, request, access: Some(access), exchange, stamp, .. } = current else {
+        let Current { route, request, access: Some(access), exchange, stamp, users, .. } = current
+        else {
             return Ok(Step::Wait(Pause::Password, Instant::NEVER));
         };
         let mut scope = Scope { host, client, shared, route, request, access, caller: self.caller };
         let exchange = match exchange {
             Some(exchange) => exchange,
             None => {
-                let new = exchange.insert(Exchange::new(&mut scope)?);
+                if route.uses_keys() {
+                    scope.check_database()?;
+                }
+                let action = route.plan(&scope.context())?;
+                if *users == Freshness::Unknown
+                    && scope.host.node().may_lag()
+                    && !scope.permits(&action)
+                {
+                    *users = Freshness::Awaited;
+                    scope.shared.queue.barrier(scope.client.id());
+                    return Ok(Step::Wait(Pause::Replies, Instant::NEVER));
+                }
+                let new = exchange.insert(Exchange::new(&mut scope, action)?);
                 *stamp = new.timed_class().map(|class| scope.host.start_timing(class));
                 new
             }

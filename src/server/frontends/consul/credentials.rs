@@ -26,9 +26,9 @@ impl Credentials {
         current.filter(|it| is_same_secret(it.token.as_bytes(), token.as_bytes()))
     }
 
-    /// Whether a token may depend on a user change that this follower has not applied yet.
+    /// Whether a token may depend on a user change that this node has not applied yet.
     pub fn needs_barrier(&self, host: &Host<'_>, token: &str) -> bool {
-        host.node().leader().is_some_and(|leader| leader != host.node().config().id)
+        host.node().may_lag()
             && self.accepted(host, token).is_none()
             && (token.contains(':') || host.users().anonymous_access().needs_login())
     }

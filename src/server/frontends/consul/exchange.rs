@@ -71,12 +71,8 @@ struct Progress {
 }
 
 impl Exchange {
-    /// Plans and authorizes a request.
-    pub fn new(scope: &mut Scope<'_, '_, '_>) -> Result<Exchange, Response> {
-        if scope.route.uses_keys() {
-            scope.check_database()?;
-        }
-        let action = scope.route.plan(&scope.context())?;
+    /// Authorizes the action of a request.
+    pub fn new(scope: &mut Scope<'_, '_, '_>, action: Action) -> Result<Exchange, Response> {
         let authorized = scope.authorize(&action);
         if scope.host.has_audit_log() {
             scope.audit(

@@ -89,26 +89,19 @@ impl Scope<'_, '_, '_> {
         Ok(())
     }
 
+    /// Whether the applied users permit an action.
+    pub fn permits(&self, action: &Action) -> bool {
+        denied_request(self.access, self.shared.settings.database, action).is_none()
+    }
+
     pub fn authorize(&mut self, action: &Action) -> Result<(), Response> {
-        let (access, database) = (self.access, self.shared.settings.database);
-        let mut check = |request| match self.client.authorize(self.host, access, &request) {
-            true => Ok(()),
-            false => Err(Response::denied(
-                &access
-                    .denial_of(&request)
-                    .map(|it| explain(access.user(), database, &it))
-                    .unwrap_or_default(),
-            )),
-        };
-        match action {
-            _ if !access.is_restricted => Ok(()),
-            Action::Read(read) => {
-                read.needs.iter().try_for_each(|need| check(need.request(database, access.rules())))
-            }
-            Action::Write(write) => {
-                check(kvorum_protocol::Request::Write(Command::new(Op::Call(write.call()))))
-            }
-        }
+        let database = self.shared.settings.database;
+        let Some(request) = denied_request(self.access, database, action) else { return Ok(()) };
+        // This adds the denial to `ACL LOG`.
+        self.client.authorize(self.host, self.access, &request);
+        let denial = self.access.denial_of(&request);
+        let cause = denial.map(|it| explain(self.access.user(), database, &it));
+        Err(Response::denied(&cause.unwrap_or_default()))
     }
 
     pub fn audit(&mut self, action: &Action, outcome: &str) {
@@ -153,4 +146,23 @@ fn explain(user: &str, database: u8, denial: &Denial) -> String {
 
 pub fn class_of(action: &Action) -> AuditClass {
     if let Action::Read(_) = action { AuditClass::Read } else { AuditClass::Change }
+}
+
+/// Returns the first request of an action that its user may not make.
+fn denied_request<'r>(
+    access: &'r Access,
+    database: u8,
+    action: &'r Action,
+) -> Option<kvorum_protocol::Request<'r>> {
+    let is_denied = |request: &kvorum_protocol::Request<'_>| access.denial_of(request).is_some();
+    match action {
+        _ if !access.is_restricted => None,
+        Action::Read(read) => {
+            read.needs.iter().map(|it| it.request(database, access.rules())).find(is_denied)
+        }
+        Action::Write(write) => {
+            let command = Command::new(Op::Call(write.call()));
+            Some(kvorum_protocol::Request::Write(command)).filter(is_denied)
+        }
+    }
 }

@@ -160,7 +160,11 @@ impl Context<'_, '_> {
         &mut self,
         needs: impl IntoIterator<Item = EtcdNeed<'k>>,
     ) -> Result<(), Status> {
-        let is_permitted = self.client.authorize_etcd(self.host, self.caller.access()?, needs);
+        let access = self.caller.access()?;
+        let is_permitted = match self.defers_denial {
+            true => needs.into_iter().all(|need| access.permits_etcd(need)),
+            false => self.client.authorize_etcd(self.host, access, needs),
+        };
         if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
     }
 
@@ -180,7 +184,11 @@ impl Context<'_, '_> {
 
     /// Checks that the caller may make a request of kvorum's own protocol.
     pub fn check_request(&mut self, request: &Request<'_>) -> Result<(), Status> {
-        let is_permitted = self.client.authorize(self.host, self.caller.access()?, request);
+        let access = self.caller.access()?;
+        let is_permitted = match self.defers_denial {
+            true => access.denial_of(request).is_none(),
+            false => self.client.authorize(self.host, access, request),
+        };
         if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
     }
 
@@ -201,7 +209,8 @@ impl Context<'_, '_> {
         needs: &[EtcdNeed<'_>],
         result: Result<(), Status>,
     ) -> Result<(), Status> {
-        if self.host.has_audit_log() {
+        let is_repeated = self.defers_denial && result.as_ref().is_err_and(Status::is_denied);
+        if self.host.has_audit_log() && !is_repeated {
             let outcome = match result {
                 Ok(()) => ACCEPTED,
                 Err(_) if self.caller.access().is_ok() => ErrorCode::Denied.word(),

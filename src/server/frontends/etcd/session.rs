@@ -357,6 +357,7 @@ impl Session {
             reply: &mut call.reply,
             is_read: &mut call.is_read,
             has_new_permissions,
+            defers_denial: false,
             is_backlogged: !self.backlog.is_empty(),
             may_log_in: self.logins.front().is_none_or(|first| *first == number),
             timer: Instant::NEVER,

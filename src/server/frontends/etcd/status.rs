@@ -74,7 +74,12 @@ impl Status {
     /// Whether the core refuses a write with this status if its user has changed. Such a write is
     /// not applied.
     pub fn is_denied_or_busy(&self) -> bool {
-        [Error::PermissionDenied, Error::TooManyRequests].map(Status::from).contains(self)
+        self.is_denied() || *self == Error::TooManyRequests.into()
+    }
+
+    /// Whether the caller lacks a permission.
+    pub fn is_denied(&self) -> bool {
+        *self == Error::PermissionDenied.into()
     }
 }
 

@@ -105,6 +105,8 @@ pub struct Context<'a, 't> {
     pub is_read: &'a mut bool,
     /// Whether the users have changed since the call last advanced.
     pub has_new_permissions: bool,
+    /// Whether a denied call is repeated, so that this attempt is neither logged nor audited.
+    pub defers_denial: bool,
     /// Whether an earlier call of the connection waits for capacity in the core.
     pub is_backlogged: bool,
     /// Whether no other call of the connection waits for a password check.

@@ -320,6 +320,7 @@ impl MemcachedFrontend {
             _ => Request::Write(Command::new(Op::Call(call))),
         };
         let fetched_bytes = self.fetched_bytes(exchange, operation);
+        let is_alone = exchange.length == exchange.input_bytes && self.replies.is_empty();
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
@@ -327,6 +328,7 @@ impl MemcachedFrontend {
         let options = RequestOptions {
             is_timed: lifecycle.is_timed,
             is_authorized,
+            is_alone,
             ..RequestOptions::default()
         };
         let tag = self.replies.next_tag();

@@ -34,7 +34,11 @@ impl MemcachedFrontend {
         call.push(b"0");
         let request = Request::Read(Read::Call(call.finish()));
         let mut message = String::new();
-        let (turn, client) = (&mut *exchange.turn, &*exchange.client);
+        let (turn, client) = (&mut *exchange.turn, &mut *exchange.client);
+        let is_denied = !client.access.needs_login() && !client.permits(&request);
+        if is_denied && !client.has_fresh_state(turn) {
+            return Err(Pause::Password);
+        }
         if let Some(denial) =
             client.access.is_restricted.then(|| client.authorize_request(turn, &request)).flatten()
         {

@@ -370,6 +370,12 @@ impl RespFrontend {
         self.counted_queue_bytes
     }
 
+    /// Returns the size of the replies that wait for an earlier one.
+    #[inline]
+    pub fn held_reply_bytes(&self) -> usize {
+        self.replies.ready_bytes()
+    }
+
     /// Decodes the command at the front of the input.
     #[inline]
     fn decode(
@@ -412,6 +418,11 @@ impl RespFrontend {
         let is_paused = turn.server.control.is_paused(turn.now.monotonic);
         if is_paused && turn.server.control.pauses_all() && role_of(args.get(0)) != Role::Client {
             return Err(turn.server.control.delay(client.id));
+        }
+        let is_denied =
+            matches!(client.refusal_of(args, self.state.next_database()), Some(Refusal::Denied(_)));
+        if is_denied && self.state.mode() != Mode::Sentinel && !client.has_fresh_state(turn) {
+            return Err(Pause::Password);
         }
         let mut lists = std::mem::take(&mut turn.server.scratch.lists);
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
@@ -565,7 +576,9 @@ impl RespFrontend {
             is_authorized: true,
             version,
             dialect,
-            is_costly: self.state.command().is_costly(),
+            is_alone: out.is_last && self.replies.is_empty(),
+            is_costly: command.is_costly(),
+            may_return_value: command.may_return_value(),
             ..RequestOptions::default()
         };
         let emit = |response: &Response<'_>, item: Option<&Item>| {

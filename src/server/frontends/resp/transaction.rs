@@ -17,6 +17,7 @@ use super::barrier::lists_clients;
 use super::errors::may_have_errors;
 use super::observation::CurrentCommand;
 use super::reports::Report;
+use crate::output::Replies;
 use crate::request::{
     ClientState, Execution, Lifecycle, Pause, RequestOptions, Submitted, TurnContext,
 };
@@ -99,7 +100,7 @@ impl RespFrontend {
     #[cold]
     pub(super) fn pin_watches(
         &mut self,
-        client: &mut ClientState,
+        client: &ClientState,
         turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
     ) {
@@ -114,9 +115,7 @@ impl RespFrontend {
                 let item = state.store.item(state.metadata.db_index(database), key);
                 item.and_then(Item::deadline).is_some_and(|deadline| deadline.0 <= soon)
             });
-            !expires
-                && client.submit_dry_runs(turn)
-                && turn.node.shortcuts().pin_reads(ReplyTo::new(client.id, tag))
+            !expires && turn.node.shortcuts().pin_reads(ReplyTo::new(client.id, tag))
         });
         self.state.set_watches_pinned(are_pinned);
     }
@@ -129,7 +128,7 @@ impl RespFrontend {
         args: Arguments<'_>,
         request: &Request<'_>,
         shape: Shape,
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
@@ -147,7 +146,7 @@ impl RespFrontend {
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
-        let needs_entry = shape == Shape::Exec && self.state.awaited_watch().is_some();
+        let is_alone = out.is_last && self.replies.is_empty();
         // A local command such as `HELLO` can change the version midway.
         let final_version = version.filter(|_| open.is_none());
         let dialect = self.state.search_dialect();
@@ -175,14 +174,14 @@ impl RespFrontend {
             is_authorized,
             timeout,
             is_timed,
-            needs_entry,
+            is_alone,
             version: final_version,
             dialect,
             ..RequestOptions::default()
         };
         let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
-            (Shape::Watch, Execution::Later) => self.state.unwatch_last(),
+            (Shape::Watch, Execution::Later | Execution::Password) => self.state.unwatch_last(),
             (Shape::Exec, Execution::Answered | Execution::Waiting) => {
                 if outcome == Execution::Waiting {
                     self.state.end_transaction(tag);

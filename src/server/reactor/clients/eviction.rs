@@ -33,6 +33,15 @@ impl Clients {
         }
     }
 
+    /// Evicts clients between two deliveries of the core, if the buffers are full. One turn can
+    /// answer any number of requests that were admitted earlier.
+    #[inline]
+    pub fn evict_if_full(&mut self, now: Instant, replica: &mut Replica) {
+        if self.server.buffers.are_full() {
+            self.evict_stalled(now, replica);
+        }
+    }
+
     /// Evicts clients that have long been stalled, if a service needs their memory.
     pub(super) fn evict_for_services(&mut self, now: Instant, replica: &mut Replica) {
         if !self.server.output_memory.awaits_memory() {

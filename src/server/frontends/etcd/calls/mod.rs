@@ -102,8 +102,25 @@ fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
             }
         };
         context.channel.hold(request.len());
-        execute(context, method, request)
+        execute_with_fresh_users(context, method, request)
     })))
+}
+
+/// Executes a request. A denial is final only after a barrier, because another member may have
+/// answered a grant that this node has not applied.
+fn execute_with_fresh_users(
+    context: &mut Context<'_, '_>,
+    method: Method,
+    request: Bytes,
+) -> Advanced {
+    context.defers_denial = context.host.node().may_lag();
+    let advanced = execute(context, method, request.clone());
+    let is_denied = advanced.as_ref().is_err_and(Status::is_denied);
+    if std::mem::take(&mut context.defers_denial) && is_denied {
+        return context
+            .after_barrier(task(move |context| execute(context, method, request.clone())));
+    }
+    advanced
 }
 
 fn execute(context: &mut Context<'_, '_>, method: Method, request: Bytes) -> Advanced {

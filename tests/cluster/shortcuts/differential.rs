@@ -1,0 +1,213 @@
+//! The same seeded commands have the same replies, versions, events and memory verdicts with and
+//! without shortcuts.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::{Member, last_index};
+use crate::support::SetOnDrop;
+use crate::support::cluster::Cluster;
+use crate::support::resp::{Resp, ask};
+
+const FLAGS: [&str; 2] = ["--memory-max=8mb", "--notify-keyspace-events=KEA"];
+
+/// The steps, whose commands are separated by commas. `K` is a key, and `V` is a value. Many of
+/// them often change nothing.
+const STEPS: &[&str] = &[
+    "SET K V",
+    "SET K V NX",
+    "SET K V XX GET",
+    "SET K V PXAT 1",
+    "GETEX K PERSIST",
+    "PEXPIREAT K 9000000000000 GT",
+    "PEXPIREAT K 9000000000000 NX",
+    "PEXPIRETIME K",
+    "DEL K",
+    "GET K",
+    "INCR K",
+    "SADD set V",
+    "SREM set V",
+    "RPOP jobs",
+    "RPUSH jobs V",
+    "LMOVE jobs done RIGHT LEFT",
+    "BLPOP jobs 0.001,SET K V,VERSION K,SET K V",
+    "ZADD due GT CH V K",
+    "EVAL return(redis.call('RPOP','jobs')and(redis.call('INCR','taken'))) 0",
+    "MULTI,SET K V NX,RPOP jobs,EXEC",
+    "WATCH K,GET K,MULTI,SET K V NX,EXEC",
+    "WATCH K,SET K V NX,MULTI,SREM set V,EXEC",
+    // Two of these values exceed the limit.
+    "SETRANGE large:V 5000000 x",
+    "DEL large:1 large:2",
+];
+
+/// How a client sends its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Each command waits for its reply, and a `PING` after it rules out a dry run.
+    WithoutShortcuts,
+    /// Each command waits for its reply.
+    OneByOne,
+    /// Several steps are sent together.
+    Pipelined,
+}
+
+/// Returns pipelines of commands. Some steps end with a read of their key's version.
+fn draw(seed: u64) -> Vec<Vec<String>> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut pipelines = vec![Vec::new(); 40];
+    for pipeline in &mut pipelines {
+        for _ in 0..rng.random_range(1..=4) {
+            let key = format!("key{}", rng.random_range(1..=2));
+            let value = rng.random_range(1..=2).to_string();
+            let version = rng.random_bool(0.5).then_some("VERSION K");
+            for command in STEPS.choose(&mut rng).unwrap().split(',').chain(version) {
+                let words = command.split(' ').map(|word| match word {
+                    "K" => key.clone(),
+                    "V" | "large:V" => word.replace('V', &value),
+                    _ => word.to_owned(),
+                });
+                pipeline.push(Vec::from_iter(words).join(" "));
+            }
+        }
+    }
+    pipelines
+}
+
+fn send(client: &mut Resp, mode: Mode, lines: &[&str]) -> Vec<String> {
+    if mode == Mode::Pipelined {
+        return client.pipeline(lines);
+    }
+    let mut is_queued = false;
+    let send_one = |line: &&str| {
+        is_queued = *line == "MULTI" || is_queued && *line != "EXEC";
+        let ping = (mode == Mode::WithoutShortcuts && !is_queued).then_some("PING");
+        client.pipeline(&Vec::from_iter([*line].into_iter().chain(ping))).swap_remove(0)
+    };
+    lines.iter().map(send_one).collect()
+}
+
+/// Runs the commands on an empty database. Returns their replies, and then the events.
+fn run(address: &str, mode: Mode, pipelines: &[Vec<String>]) -> Vec<String> {
+    let [mut client, mut listener] = [(); 2].map(|()| Resp::connect(address));
+    // Unlike in database 0, a plain `SET` is checked against the limit when it is applied.
+    assert_eq!(client.pipeline(&["SELECT 1", "FLUSHDB SYNC"]).concat(), "+OK +OK ");
+    ask(&mut listener, "PSUBSCRIBE __keyspace@1__:* end");
+    listener.next();
+    let mut results = Vec::new();
+    // Versions are log indexes, so only their equalities can be compared.
+    let mut versions = BTreeMap::from([(":0 ".to_owned(), 0)]);
+    for pipeline in pipelines {
+        let lines = Vec::from_iter(pipeline.iter().map(String::as_str));
+        for (line, mut reply) in lines.iter().zip(send(&mut client, mode, &lines)) {
+            if line.starts_with("VERSION") {
+                let next = versions.len();
+                reply = versions.entry(reply).or_insert(next).to_string();
+            }
+            results.push(format!("{line}: {reply}"));
+        }
+    }
+    ask(&mut client, "PUBLISH end now");
+    let events = std::iter::repeat_with(|| listener.next()).take_while(|it| !it.ends_with("now "));
+    // As in Redis, an expired key is removed at some later time.
+    results.extend(events.filter(|it| !it.ends_with(" expired ")));
+    results
+}
+
+/// Keeps each member busy with entries in another database while `work` runs.
+fn while_busy(cluster: &Cluster, work: impl FnOnce()) {
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _done = SetOnDrop(&is_done);
+        for id in cluster.running() {
+            let mut client = Resp::connect(cluster.address(id));
+            let is_done = &is_done;
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    client.pipeline(&["INCR busy", "DEL busy"]);
+                }
+            });
+        }
+        work();
+    });
+}
+
+fn compare(member: Member) {
+    let (cluster, id) = member.start(&FLAGS);
+    let mut has_refusal = false;
+    for seed in 0..2 {
+        let pipelines = draw(seed + 2 * member as u64);
+        let before = last_index(&cluster);
+        let expected = run(cluster.address(cluster.leader()), Mode::WithoutShortcuts, &pipelines);
+        let entries = last_index(&cluster) - before;
+        has_refusal |= expected.iter().any(|it| it.contains("OOM"));
+        let check = |mode, load| {
+            let results = run(cluster.address(id), mode, &pipelines);
+            let at = (0..).find(|at| results.get(*at) != expected.get(*at) || *at > expected.len());
+            let shown = |all: &[String]| {
+                all.iter().skip(at.unwrap().saturating_sub(8)).take(9).cloned().collect::<Vec<_>>()
+            };
+            assert!(
+                results == expected,
+                "{member:?}, {mode:?}, {load}, seed {seed}: {:#?} instead of {:#?}",
+                shown(&results),
+                shown(&expected)
+            );
+        };
+        let before = last_index(&cluster);
+        check(Mode::OneByOne, "quiet");
+        assert!(last_index(&cluster) - before < entries, "some writes have had a dry run");
+        check(Mode::Pipelined, "quiet");
+        while_busy(&cluster, || {
+            check(Mode::OneByOne, "busy");
+            check(Mode::Pipelined, "busy");
+        });
+    }
+    assert!(has_refusal, "the commands reach the memory limit");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn at_the_only_voter() {
+        compare(Member::OnlyVoter);
+    }
+
+    #[test]
+    fn at_a_leader() {
+        compare(Member::Leader);
+    }
+
+    #[test]
+    fn at_a_follower_of_three() {
+        compare(Member::FollowerOfThree);
+    }
+
+    #[test]
+    fn at_a_follower_of_five() {
+        compare(Member::FollowerOfFive);
+    }
+
+    #[test]
+    fn at_a_learner() {
+        compare(Member::Learner);
+    }
+
+    #[test]
+    fn each_command_after_a_blocking_one_is_checked_against_the_limit() {
+        let (cluster, id) = Member::FollowerOfThree.start(&FLAGS);
+        let mut client = Resp::connect(cluster.address(id));
+        ask(&mut client, "RPUSH jobs 1");
+        let writes = Vec::from_iter((0..40).map(|n| format!("SETBIT seen:{n} 8000000 1")));
+        let lines = ["BLPOP jobs 0"].into_iter().chain(writes.iter().map(String::as_str));
+        let replies = client.pipeline(&Vec::from_iter(lines));
+        let stored = replies.iter().filter(|it| *it == ":0 ").count();
+        assert!((7..=10).contains(&stored), "{stored} values of 1 MB are stored");
+    }
+}

@@ -1,0 +1,68 @@
+//! A shortcut changes no result: neither a dry run, nor a commit at a follower, nor a pipeline.
+
+mod differential;
+mod dry_runs;
+mod lag;
+
+use crate::support::cluster::Cluster;
+use crate::support::resp::{Resp, ask};
+
+/// Timeouts that even a loaded machine does not reach.
+const PATIENT: &[&str] = &["--quorum-timeout-ms=60000", "--election-timeout-ms=3000"];
+
+/// The kind of member that a client uses.
+#[derive(Clone, Copy, Debug)]
+enum Member {
+    OnlyVoter,
+    Leader,
+    FollowerOfThree,
+    FollowerOfFive,
+    Learner,
+}
+
+impl Member {
+    const ALL: [Member; 5] = [
+        Member::OnlyVoter,
+        Member::Leader,
+        Member::FollowerOfThree,
+        Member::FollowerOfFive,
+        Member::Learner,
+    ];
+
+    /// Starts a cluster, and returns it with the id of such a member.
+    fn start(self, flags: &[&str]) -> (Cluster, usize) {
+        let (voters, learners) = match self {
+            Member::OnlyVoter => (1, 1),
+            Member::Leader | Member::FollowerOfThree => (3, 0),
+            Member::FollowerOfFive => (5, 0),
+            Member::Learner => (3, 1),
+        };
+        let mut cluster = Cluster::start_with(voters, learners, &[PATIENT, flags].concat());
+        let id = match self {
+            Member::OnlyVoter | Member::Leader => return with_leader(cluster),
+            Member::FollowerOfThree | Member::FollowerOfFive => cluster.followers()[0],
+            Member::Learner => 4,
+        };
+        // A restart drops the clocks that it has received in the election.
+        cluster.terminate(id);
+        cluster.start_node(id);
+        assert_eq!(ask(&mut Resp::connect(cluster.address(id)), "INCR started"), ":1");
+        (cluster, id)
+    }
+}
+
+fn with_leader(cluster: Cluster) -> (Cluster, usize) {
+    let leader = cluster.leader();
+    (cluster, leader)
+}
+
+fn last_index(cluster: &Cluster) -> u64 {
+    cluster.node(cluster.leader()).status_number("last")
+}
+
+/// Returns the number in an integer reply.
+#[track_caller]
+fn number(reply: &str) -> i64 {
+    let digits = reply.trim_end().strip_prefix(':');
+    digits.and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("{reply} is not an integer"))
+}
