@@ -6,6 +6,7 @@ mod etcd;
 mod features;
 mod floor;
 mod golden;
+mod key_indexes;
 mod leases;
 mod linearizability;
 mod long_strings;

@@ -47,10 +47,10 @@ fn info_counts_what_clients_do() {
     watcher.pipeline(&["WATCH k", "AUTH nobody wrong"]);
     let library = "#!lua name=one\nredis.register_function('f', function() end)";
     client.ask(&["FUNCTION", "LOAD", library]);
-    client.pipeline(&["EVAL return(1) 0", "SAVE"]);
+    client.pipeline(&["EVAL return(1) 0", "SET listed v", "LIST l", "SAVE"]);
     let after = fields(&mut client);
     for name in "pubsub_clients watching_clients acl_access_denied_auth number_of_functions \
-        number_of_libraries rdb_saves used_memory_scripts aof_base_size"
+        number_of_libraries rdb_saves used_memory_scripts used_memory_key_indexes aof_base_size"
         .split(' ')
     {
         assert!(before[name] == "0" && after[name] != "0", "{name}: {}", after[name]);

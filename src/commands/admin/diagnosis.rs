@@ -223,6 +223,7 @@ fn memory_stats(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);
     let figures = [
         ("total.allocated", stats.used_memory),
+        ("key-indexes.bytes", (context.facts.resources)().key_index_bytes),
         ("keys.count", stats.keys),
         ("keys.bytes-per-key", a_key),
         ("allocator.resident", stats.resident_memory),

@@ -196,6 +196,8 @@ pub struct SocketFacts {
 pub struct ResourceFacts {
     /// The memory of the container or the host, whichever is less.
     pub physical_bytes: u64,
+    /// The part of `used_memory` that indexes of key names take. No limit counts it.
+    pub key_index_bytes: u64,
     /// The part of `used_memory` that an empty node has.
     pub startup_bytes: u64,
     /// The memory of a new Lua interpreter, and that of the compiled scripts and libraries.

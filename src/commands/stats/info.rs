@@ -156,16 +156,18 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
         ("used_memory_lua", interpreter),
         ("used_memory_vm_total", interpreter),
         ("used_memory_scripts", compiled),
+        ("used_memory_key_indexes", resources.key_index_bytes),
         ("maxmemory", facts.server.memory_max.unwrap_or(0)),
     ] {
         write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", Human(bytes))?;
     }
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
-    let dataset = stats.used_memory - stats.buffer_memory;
+    let overhead = stats.buffer_memory + resources.key_index_bytes;
+    let dataset = stats.used_memory - overhead;
     let since_startup = stats.used_memory.saturating_sub(resources.startup_bytes);
     let peak = percent(stats.used_memory, stats.used_memory_peak);
     write!(text, "used_memory_peak_perc:{peak:.2}%\r\n")?;
-    write!(text, "used_memory_overhead:{}\r\n", stats.buffer_memory)?;
+    write!(text, "used_memory_overhead:{overhead}\r\n")?;
     write!(text, "used_memory_startup:{}\r\n", resources.startup_bytes)?;
     write!(text, "used_memory_dataset:{dataset}\r\n")?;
     write!(text, "used_memory_dataset_perc:{:.2}%\r\n", percent(dataset, since_startup))?;
@@ -187,7 +189,7 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "mem_fragmentation_ratio:{ratio:.2}\r\n")?;
     let beyond_used = stats.resident_memory.saturating_sub(stats.used_memory);
     write!(text, "mem_fragmentation_bytes:{beyond_used}\r\n")?;
-    write!(text, "mem_not_counted_for_evict:{}\r\n", stats.buffer_memory)?;
+    write!(text, "mem_not_counted_for_evict:{overhead}\r\n")?;
     write!(text, "mem_clients_normal:{}\r\n", stats.buffer_memory)?;
     write!(text, "mem_allocator:mimalloc\r\n")?;
     write!(text, "active_defrag_running:{}\r\n", u8::from(resources.is_defragmenting))?;

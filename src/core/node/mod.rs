@@ -28,6 +28,7 @@ use crate::duties::documents::DocumentDeleter;
 use crate::duties::eviction::Evictor;
 use crate::duties::expiry::Expiry;
 use crate::duties::hash_check::{Disagreement, StateHashes};
+use crate::duties::key_indexes::KeyIndexes;
 use crate::output::Output;
 use crate::raft::{ClockJump, Raft, Stored, majority};
 use crate::recovery::Recovery;
@@ -72,6 +73,7 @@ pub struct Node {
     evictor: Evictor,
     compactor: Compactor,
     documents: DocumentDeleter,
+    key_indexes: KeyIndexes,
     hashes: StateHashes,
     shards: Shards,
     lookahead: values::Lookahead,
@@ -104,6 +106,7 @@ impl Node {
             evictor: Evictor::default(),
             compactor: Compactor::default(),
             documents: DocumentDeleter::default(),
+            key_indexes: KeyIndexes::default(),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             shards: Shards::default(),
             lookahead: values::Lookahead::default(),
@@ -168,6 +171,7 @@ impl Node {
         self.shards.tick(&mut self.replicated);
         self.requests.forwarding.retry_now(&self.replicated);
         self.replicated.state.store.do_maintenance();
+        self.key_indexes.maintain(&mut self.replicated);
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.replicated.applying.resume();
         if self.requests.waits.deadline() <= self.replicated.raft.now() {
@@ -271,6 +275,7 @@ impl Node {
             .deadline(self.replicated.raft.is_leader(), self.replicated.config.query_timeout());
         let first = requests
             .min(self.requests.forwarding_deadline(&self.replicated))
+            .min(self.key_indexes.deadline(&self.replicated))
             .min(self.replicated.raft.deadline());
         if !self.replicated.raft.is_leader() {
             return first;

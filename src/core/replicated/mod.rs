@@ -290,7 +290,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Whether a database has an ordered index. If not, starts building it.
+    /// Requests the ordered index of a database. Returns false while it is being built.
     pub(crate) fn orders_keys(&mut self, database: u8) -> bool {
         let State { store, metadata, history, .. } = &mut self.state;
         // The client may watch from the version of its listing.

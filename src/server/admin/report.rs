@@ -47,7 +47,7 @@ pub struct Report {
     /// Request and turn latencies.
     pub latencies: Latencies,
     /// Memory in bytes, by kind.
-    pub memory: [(&'static str, u64); 6],
+    pub memory: [(&'static str, u64); 7],
     /// `--memory-max`, or the part of it that a machine's member can use.
     pub memory_max: Option<u64>,
     /// The limits of the data, and their use.
@@ -146,6 +146,7 @@ impl Report {
         let relaxed = server.config.relaxed(node.raft().voters().len());
         let bytes = [
             ("keys", state.store.bytes()),
+            ("key_indexes", state.store.key_index_bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),
             ("history", state.history.bytes()),
             ("buffers", server.buffers.bytes()),

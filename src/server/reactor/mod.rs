@@ -262,7 +262,10 @@ impl Reactor {
         }
         let now = clock::now();
         self.group.activity.begin_turn(now.monotonic);
-        self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
+        let state = self.group.replica.node.state();
+        self.clients
+            .server
+            .begin_turn(now.monotonic, state.bytes() + state.store.key_index_bytes());
         self.clients.server.refresh_memory_limit(now.monotonic, &mut self.group.replica.node);
         let is_idle = self.events.is_empty() && !has_log_status;
         self.dispatch_events(&now);

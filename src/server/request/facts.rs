@@ -258,7 +258,9 @@ pub fn stats_facts(
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes, lazy_freed } = *baseline;
     let [lazy_free_pending, lazy_freed_total] = turn.node.store().discarded.counts();
-    let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffers.bytes());
+    let server = &turn.server;
+    let key_index_bytes = turn.node.store().key_index_bytes();
+    let used_memory = status.memory_bytes + server.buffers.bytes() + key_index_bytes;
     let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
     StatsFacts {
         keys: status.keys as u64,
@@ -302,6 +304,7 @@ fn resource_facts(turn: &TurnContext<'_>) -> ResourceFacts {
     ResourceFacts {
         physical_bytes: turn.server.config.physical_bytes(),
         startup_bytes: READ_BUFFER_BYTES as u64,
+        key_index_bytes: state.store.key_index_bytes() as u64,
         script_bytes: state.scripts.bytes().map(|bytes| bytes as u64),
         libraries,
         functions,

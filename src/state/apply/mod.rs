@@ -226,6 +226,9 @@ impl<'a> Parts<'a> {
         let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, entry.index);
         writer.announced = entry.announced;
         run(&mut writer, self.args, self.reply);
+        if writer.has_changed_data {
+            self.store.keep_key_indexes();
+        }
         // Only sessions store outcomes, so only they need the compact form.
         entry.command.session.map_or(Applied::Replied, |_| Replies::outcome(self.reply))
     }

@@ -52,6 +52,8 @@ pub struct KeyspaceWriter<'a> {
     pub(super) version: LogIndex,
     /// Whether the entry has changed a key.
     pub(super) has_written: bool,
+    /// Whether it has changed or removed a key of a client. Caching a script does neither.
+    pub(super) has_changed_data: bool,
     /// The last lease that the entry has granted.
     pub(super) granted: LogIndex,
     /// The number of random numbers that the entry has drawn.
@@ -79,6 +81,7 @@ impl<'a> KeyspaceWriter<'a> {
             database: 0,
             version,
             has_written,
+            has_changed_data: false,
             granted: LogIndex(0),
             drawn: Cell::new(0),
             announced,
@@ -203,6 +206,7 @@ impl<'a> KeyspaceWriter<'a> {
         let db_index = self.db_index();
         let is_new = self.names(Class::New) && self.item(key).is_none();
         self.has_written = true;
+        self.has_changed_data |= self.database < DATABASES;
         change(self.store, self.version, db_index);
         self.note_lapse(key);
         if is_new {
@@ -240,6 +244,7 @@ impl<'a> KeyspaceWriter<'a> {
     fn update_fields(&mut self, key: &[u8], change: impl FnOnce(&mut Fields)) -> bool {
         self.has_written = true;
         let exists = self.store.update_fields(self.version, self.db_index(), key, change);
+        self.has_changed_data |= exists && self.database < DATABASES;
         self.note_lapse(key);
         if exists {
             self.note_item(key, true);
@@ -541,6 +546,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn remove(&mut self, key: &[u8]) -> bool {
         let existed = self.store.take(self.hash(key), self.db_index(), key).is_some();
+        self.has_changed_data |= existed && self.database < DATABASES;
         if !self.note_lapse(key) && existed {
             self.note(self.database, What::Deleted(key));
         }

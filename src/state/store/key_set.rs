@@ -30,6 +30,20 @@ fn bytes_of(first: &[u8], leaf: &Leaf) -> usize {
 }
 
 impl KeySet {
+    /// Returns the set of ascending numbers, in big-endian encoding.
+    pub(super) fn of_sorted(numbers: &[u128]) -> KeySet {
+        let mut set = KeySet::default();
+        for numbers in numbers.chunks(LEAF_BYTES_MAX / size_of::<u128>()) {
+            let keys = Vec::from_iter(numbers.iter().map(|number| number.to_be_bytes()));
+            let ends = (1..=keys.len()).map(|count| offset(count * size_of::<u128>())).collect();
+            let first: Box<[u8]> = keys[0].into();
+            let leaf = Leaf { text: keys.into_flattened(), ends };
+            set.bytes += bytes_of(&first, &leaf);
+            set.leaves.insert(first, leaf);
+        }
+        set
+    }
+
     /// Returns the approximate allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes

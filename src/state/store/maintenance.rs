@@ -255,6 +255,10 @@ impl Store {
     /// Puts an item, whose former hash is `before`, into the new buckets.
     pub(super) fn move_item(&mut self, before: KeyHash, item: Item) {
         let hash = self.table.hash_of(&item);
+        if !self.databases.is_flushed(&item) {
+            self.orders.positions.change(before, &item, false);
+            self.orders.positions.change(hash, &item, true);
+        }
         self.leave_indexes(before, &item);
         self.insert_new(hash, item);
     }

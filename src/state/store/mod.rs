@@ -107,7 +107,7 @@ pub struct Store {
     /// The type of the key that was removed or replaced last, or `None` for a string.
     pub(super) removed_kind: Option<Kind>,
     scratch: Scratch,
-    /// Ordered indexes of the databases whose keys have been listed.
+    /// The indexes of the databases whose keys are being listed or scanned.
     orders: Orders,
     search: Option<Box<search::Indexes>>,
     /// Whether the documents of a dropped index have yet to be deleted.
@@ -243,11 +243,11 @@ impl Store {
     }
 
     /// Returns the bytes allocated for items, tables, deadlines, indexes and snapshot pre-images,
-    /// which count against `--memory-max`.
+    /// which count against `--memory-max`. See also [`key_index_bytes`](Store::key_index_bytes).
     #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
+        let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.required_bytes();
         let indexes = indexes + self.field_expiry.bytes() + self.etcd.index_bytes();
         let indexes = indexes + self.search.as_ref().map_or(0, |it| it.bytes);
         self.item_bytes + self.table.bytes + indexes + self.registry.bytes + self.stray_bytes()
@@ -280,7 +280,8 @@ impl Store {
         }
         bytes += self.field_expiry.bytes() + self.registry.bytes;
         bytes += self.search.as_ref().map_or(0, |it| it.bytes_from_scratch());
-        bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
+        bytes += self.orders.required_bytes();
+        bytes + deadlines.bytes() + leases.bytes() + self.stray_bytes()
     }
 
     /// Recomputes [`Databases::digest`] from all items.
@@ -452,7 +453,7 @@ impl Store {
         }
         if !self.databases.is_flushed(item) {
             self.databases[item.database()].subtract(item);
-            self.orders.remove(item);
+            self.orders.set(hash, item, false);
             self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.remove(hash, item));
         }
     }
@@ -473,7 +474,7 @@ impl Store {
         self.item_bytes += item.bytes();
         self.tier.iter_mut().for_each(|tier| tier.count(1, &item));
         self.databases[item.database()].add(&item);
-        self.orders.insert(&item);
+        self.orders.set(hash, &item, true);
         self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));
         if !item.is_string() {
             self.field_expiry.insert(&item);

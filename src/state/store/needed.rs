@@ -87,7 +87,7 @@ pub fn needed_items<'a>(
         // A read first waits for the ordered index. An entry does not, and reads the values
         // itself.
         Needed::Range { .. }
-            if store.len() > ITEMS_AT_ONCE && store.orders.complete(db_index).is_none() => {}
+            if store.len() > ITEMS_AT_ONCE && !store.orders.is_decided(db_index) => {}
         Needed::Range { prefix, after, count_max, bytes_soft, counts_collections } => {
             let (mut count, mut bytes) = (0, 0);
             store.database(db_index).range(prefix, after, |item| {

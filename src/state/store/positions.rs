@@ -1,209 +1,316 @@
-//! Indexes of keys in the [order](kvorum_commands::key_order) that all nodes share.
+//! Visits keys in the [order](kvorum_commands::key_order) that all nodes share.
 //!
-//! The first entry that needs the index of a database passes over the table once, and only
-//! distributes the keys among *ranges* of positions. A range is sorted when it is first visited.
-//! Writes keep the index current, until they have cost more than building it again would. No result
-//! depends on whether a node has an index.
+//! The table has another order, so a pass over it collects the keys of a *window* of positions. A
+//! scan moves from one window to the next. `RANDOMKEY` jumps, so it gets an index of all positions
+//! if its entries write and the index fits. No result depends on what a node has collected.
 
-use std::cell::{Cell, OnceCell, RefCell};
-use std::ops::ControlFlow;
+use std::cell::RefCell;
+use std::ops::{ControlFlow, Range};
 
-use bytes::Buf;
 use kvorum_commands::key_order::{POSITION_BITS, Visit, position};
-use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::LogIndex;
 
-use super::DatabaseView;
+use super::hasher::KeyHash;
 use super::item::Item;
 use super::key_set::KeySet;
+use super::{DatabaseView, Databases};
 
-/// An unused index is dropped after this many changes for each key of the store and each bucket.
-const IDLE_CHANGES_PER_KEY: usize = 2;
-/// The mean number of keys in the ranges of a new index.
-const RANGE_KEYS: usize = 4096;
-/// The bytes before the key in a range's backlog.
-const CHANGE_HEADER_BYTES: usize = 5;
+const ALL: Range<u64> = 0..1 << POSITION_BITS;
 
-/// The indexes of the clients' databases.
+/// A window has this fraction of the store's keys, which bounds the passes of a whole scan.
+const WINDOW_PART: usize = 16;
+const WINDOW_KEYS_MIN: usize = 2048;
+
+/// The memory of a record, once insertions have split the leaves of its set.
+const RECORD_BYTES: usize = 32;
+
+/// Passes cost a script no steps, so after this many jumps in one turn it gets all positions.
+const JUMPS_MAX: u8 = 2;
+
+/// The first call of a script can take a pass in its dry run, and another in its entry.
+const CALL_PASSES_MAX: u8 = 2;
+
+/// A use keeps an index during the current period and the next one.
+const PERIODS: u8 = 2;
+
+/// The windows and indexes of the databases.
 #[derive(Default)]
-pub(super) struct Positions([OnceCell<Index>; DATABASES as usize]);
+pub(super) struct Positions(RefCell<Vec<Index>>);
 
+#[derive(Default)]
 struct Index {
-    /// Equal parts of the positions, in order.
-    ranges: Vec<Range>,
-    /// Sum of `bytes` of all ranges.
-    bytes: Cell<usize>,
-    changes_left: Cell<usize>,
+    database: u8,
+    /// The positions whose unflushed items are in `records`.
+    covered: Range<u64>,
+    records: KeySet,
+    /// The passes that have filled it.
+    passes: u8,
+    /// The passes of this turn that did not continue the previous window.
+    jumps: u8,
+    /// Whether the next jump collects all positions.
+    may_grow: bool,
+    /// The entry that was being applied at the last use.
+    used_at: LogIndex,
+    /// The periods left since the last use, and since the last one by an entry that wrote.
+    periods: u8,
+    writer_periods: u8,
 }
 
-#[derive(Default)]
-struct Range {
-    /// The big-endian position and the key of each unflushed item.
-    sorted: OnceCell<KeySet>,
-    /// The changes until the range is sorted: whether the key exists, its length, and the key.
-    backlog: RefCell<Vec<u8>>,
+/// Returns the record of a key. It has the hash in the table, which is shorter than most names.
+fn record(position: u64, hash: KeyHash) -> u128 {
+    u128::from(position) << 64 | u128::from(hash.0)
 }
 
-fn apply(records: &mut KeySet, key: &[u8], exists: bool) {
-    records.set(&[&position(key).to_be_bytes(), key].concat(), exists);
+fn decode(record: &[u8]) -> (u64, KeyHash) {
+    let ([position, hash], []) = record.as_chunks() else { unreachable!("a record has two words") };
+    (u64::from_be_bytes(*position), KeyHash(u64::from_be_bytes(*hash)))
 }
 
-impl Range {
-    fn bytes(&self) -> usize {
-        self.sorted.get().map_or(0, KeySet::bytes) + self.backlog.borrow().capacity()
+fn window_keys(store_keys: usize) -> usize {
+    WINDOW_KEYS_MIN.max(store_keys / WINDOW_PART)
+}
+
+impl Index {
+    fn clear(&mut self) {
+        self.covered = 0..0;
+        self.records = KeySet::default();
     }
 
-    fn defer(&mut self, key: &[u8], exists: bool) {
-        let [a, b, c, d] = u32::try_from(key.len()).expect("a key fits in an entry").to_be_bytes();
-        self.backlog.get_mut().extend_from_slice(&[exists.into(), a, b, c, d]);
-        self.backlog.get_mut().extend_from_slice(key);
-    }
-
-    /// Adds or removes a key. A full backlog is sorted instead of grown.
-    fn change(&mut self, key: &[u8], exists: bool) {
-        let backlog = self.backlog.get_mut();
-        if backlog.len() + CHANGE_HEADER_BYTES + key.len() <= backlog.capacity() {
-            return self.defer(key, exists);
-        }
-        self.sorted();
-        apply(self.sorted.get_mut().expect("it was just sorted"), key, exists);
-    }
-
-    fn sorted(&self) -> &KeySet {
-        self.sorted.get_or_init(|| {
-            let (mut records, mut rest) = (KeySet::default(), &self.backlog.take()[..]);
-            while let Ok(exists) = rest.try_get_u8() {
-                let length = rest.get_u32() as usize;
-                apply(&mut records, &rest[..length], exists != 0);
-                rest.advance(length);
+    /// Replaces the records by those of a window that contains the position `from`.
+    fn collect(&mut self, view: DatabaseView<'_>, from: u64) {
+        let (store, table) = (view.store, &view.store.table);
+        let keys = store.databases[view.index].keys;
+        let windows = keys.div_ceil(window_keys(store.len())) as u64;
+        let is_jump = self.covered.is_empty() || from != self.covered.end;
+        self.passes = self.passes.saturating_add(1);
+        self.jumps = self.jumps.saturating_add(is_jump.into());
+        self.clear();
+        self.covered = match windows <= 1 || is_jump && (self.may_grow || self.jumps > JUMPS_MAX) {
+            true => ALL,
+            false => from..ALL.end.min(from + ALL.end.div_ceil(windows)),
+        };
+        let mut records = Vec::new();
+        let former = table.former.iter().map(|it| (&it.buckets, it.hasher));
+        for (buckets, hasher) in former.chain([(&table.buckets, table.hasher)]) {
+            for bucket in buckets {
+                bucket.iter().for_each(Item::prefetch_key);
+                let items = bucket.iter().filter(|item| item.database() == view.index);
+                for item in items.filter(|item| !store.databases.is_flushed(item)) {
+                    let at = position(item.key());
+                    if self.covered.contains(&at) {
+                        records.push(record(at, hasher.hash_of(item)));
+                    }
+                }
             }
-            records
-        })
+        }
+        records.sort_unstable();
+        self.records = KeySet::of_sorted(&records);
     }
-}
 
-/// Returns the one of `count` ranges that holds a position.
-fn range_of(position: u64, count: usize) -> usize {
-    usize::try_from((position * count as u64) >> POSITION_BITS).expect("below the count")
+    /// Visits the keys from a position on, window by window.
+    fn walk(&mut self, view: DatabaseView<'_>, mut from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        self.used_at = view.store.applied();
+        self.periods = PERIODS;
+        while from < ALL.end {
+            if !self.covered.contains(&from) {
+                self.collect(view, from);
+            }
+            self.visit(view, from, visit)?;
+            from = self.covered.end;
+        }
+        // The next scan does not start in the last window.
+        if self.covered != ALL {
+            self.clear();
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Visits the keys of the window from a position on.
+    fn visit(&self, view: DatabaseView<'_>, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        let start = from.to_be_bytes();
+        let mut records = self.records.from(&start).map(decode).peekable();
+        let mut keys = Vec::new();
+        while let Some((at, hash)) = records.next() {
+            // Expired and hidden keys have records too.
+            let items = view.store.table.items_with(hash).filter(|item| view.contains(item));
+            keys.extend(items.map(Item::key).filter(|key| position(key) == at));
+            // Keys with equal positions are ordered by name, because hashes differ between nodes.
+            if records.peek().is_none_or(|(next, _)| *next != at) {
+                keys.sort_unstable();
+                keys.dedup();
+                keys.drain(..).try_for_each(|key| visit(at, key))?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 impl Positions {
-    /// Adds or removes an item. Returns whether its database's index should be dropped.
-    pub(super) fn change(&mut self, item: &Item, exists: bool) -> bool {
-        let index = self.0.get_mut(usize::from(item.database())).and_then(OnceCell::get_mut);
-        index.is_some_and(|Index { ranges, bytes, changes_left }| {
-            let at = range_of(position(item.key()), ranges.len());
-            let others = bytes.get() - ranges[at].bytes();
-            ranges[at].change(item.key(), exists);
-            bytes.set(others + ranges[at].bytes());
-            changes_left.update(|left| left - 1);
-            changes_left.get() == 0
-        })
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
     }
 
-    /// Removes the index of a database, and returns the parts that take long to free.
-    pub(super) fn take(&mut self, database: u8) -> impl Iterator<Item = KeySet> + use<> {
-        let index = self.0.get_mut(usize::from(database)).and_then(OnceCell::take);
-        index.into_iter().flat_map(|index| index.ranges).filter_map(|it| it.sorted.into_inner())
+    /// Returns the allocated bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.borrow().iter().map(|index| index.records.bytes()).sum()
     }
 
-    /// Returns the allocated bytes of each index.
-    pub(super) fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().filter_map(OnceCell::get).map(|index| index.bytes.get())
+    /// Adds or removes the record of an unflushed item.
+    pub(super) fn change(&mut self, hash: KeyHash, item: &Item, exists: bool) {
+        let has_item = |it: &&mut Index| it.database == item.database() && !it.covered.is_empty();
+        if let Some(index) = self.0.get_mut().iter_mut().find(has_item) {
+            let at = position(item.key());
+            if index.covered.contains(&at) {
+                index.records.set(&record(at, hash).to_be_bytes(), exists);
+            }
+        }
+    }
+
+    /// Drops the index of a flushed database.
+    pub(super) fn flush(&mut self, database: u8) {
+        self.0.get_mut().retain(|index| index.database != database);
+    }
+
+    /// Notes that an entry has written, so that the indexes that it has used may stay.
+    pub(super) fn keep_for(&mut self, entry: LogIndex) {
+        for index in self.0.get_mut().iter_mut().filter(|index| index.used_at == entry) {
+            index.writer_periods = PERIODS;
+        }
+    }
+
+    /// Ends a turn. All indexes stay within `bytes_max`. Scripts that write nothing keep one window
+    /// in total, and only if they are called repeatedly.
+    pub(super) fn trim(&mut self, databases: &Databases, store_keys: usize, bytes_max: usize) {
+        let indexes = self.0.get_mut();
+        let mut bytes_left = bytes_max;
+        let mut reader_bytes_left = window_keys(store_keys) * RECORD_BYTES;
+        indexes.sort_by_key(|index| std::cmp::Reverse(index.used_at));
+        for index in indexes {
+            let (bytes, is_for_writer) = (index.records.bytes(), index.writer_periods > 0);
+            let may_stay =
+                is_for_writer || index.passes > CALL_PASSES_MAX && bytes <= reader_bytes_left;
+            let would_fit = databases[index.database].keys * RECORD_BYTES <= bytes_left;
+            index.may_grow = is_for_writer && would_fit;
+            index.jumps = 0;
+            if may_stay && bytes <= bytes_left {
+                bytes_left -= bytes;
+                reader_bytes_left -= if is_for_writer { 0 } else { bytes };
+            } else {
+                index.clear();
+            }
+        }
+    }
+
+    /// Ends a period, and drops the indexes that it has not used.
+    pub(super) fn age(&mut self) {
+        self.0.get_mut().retain_mut(|index| {
+            index.writer_periods = index.writer_periods.saturating_sub(1);
+            index.periods -= 1;
+            index.periods > 0
+        });
     }
 }
 
 impl DatabaseView<'_> {
     /// Visits the keys of a client's database from a position on.
     pub fn walk(self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
-        let store = self.store;
-        if !store.databases.has_items(self.index) {
+        if !self.store.databases.has_items(self.index) {
             return ControlFlow::Continue(());
         }
-        let indexes = &store.orders.positions.get_or_init(Box::default).0;
-        let index = indexes[usize::from(self.index)].get_or_init(|| self.index_positions());
-        index.changes_left.set(IDLE_CHANGES_PER_KEY * (store.len() + super::BUCKETS));
-        for range in &index.ranges[range_of(from, index.ranges.len())..] {
-            let others = index.bytes.get() - range.bytes();
-            let records = range.sorted();
-            index.bytes.set(others + range.bytes());
-            for record in records.from(&from.to_be_bytes()) {
-                let (position, key) = record.split_first_chunk().expect("it has a position");
-                // Expired and hidden keys are still in the index.
-                if store.item(self.index, key).is_some_and(|item| store.slots.is_visible(item)) {
-                    visit(u64::from_be_bytes(*position), key)?;
-                }
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn index_positions(self) -> Index {
-        let (table, database) = (&self.store.table, &self.store.databases[self.index]);
-        let is_indexed =
-            |item: &&Item| item.database() == self.index && item.version() >= database.flushed;
-        let count = 1 + database.keys / RANGE_KEYS;
-        let mut ranges: Vec<_> = std::iter::repeat_with(Range::default).take(count).collect();
-        for bucket in table.buckets.iter().chain(table.former_buckets()) {
-            bucket.iter().for_each(Item::prefetch_key);
-            for item in bucket.iter().filter(is_indexed) {
-                ranges[range_of(position(item.key()), count)].defer(item.key(), true);
-            }
-        }
-        let bytes = Cell::new(ranges.iter().map(Range::bytes).sum());
-        Index { ranges, bytes, changes_left: Cell::new(0) }
+        // A borrow would panic if `visit` read the indexes.
+        let mut indexes = self.store.orders.positions.0.take();
+        let index = match indexes.iter().position(|index| index.database == self.index) {
+            Some(at) => &mut indexes[at],
+            None => indexes.push_mut(Index { database: self.index, ..Index::default() }),
+        };
+        let flow = index.walk(self, from, visit);
+        self.store.orders.positions.0.replace(indexes);
+        flow
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::LogIndex;
+    use std::collections::BTreeSet;
 
-    use super::super::{BUCKETS, Store};
+    use super::super::{HashSecret, Store};
     use super::*;
 
-    #[test]
-    fn an_unused_index_is_dropped() {
+    const KEYS: usize = 5 * WINDOW_KEYS_MIN;
+
+    fn filled() -> Store {
         let mut store = Store::new(7);
-        store.set(LogIndex(1), b"kept", b"v");
-        assert!(store.database(0).walk(0, &mut |_, _| ControlFlow::Break(())).is_break());
-        assert!(store.orders.bytes() > 0);
-        for _ in 0..IDLE_CHANGES_PER_KEY * BUCKETS {
-            store.set(LogIndex(2), b"other", b"v");
-            store.remove(0, b"other");
-        }
-        while store.needs_maintenance() {
-            store.do_maintenance();
-        }
-        assert!(store.orders.is_empty() && store.orders.bytes() == 0);
+        (0..KEYS).for_each(|key| store.set(LogIndex(1), &key.to_be_bytes(), b"v"));
+        store
+    }
+
+    fn page(store: &Store, from: u64, count: usize) -> Vec<(u64, Vec<u8>)> {
+        let mut page = Vec::new();
+        let _ = store.database(0).walk(from, &mut |at, key| {
+            page.push((at, key.to_vec()));
+            if page.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        page
+    }
+
+    fn passes(store: &Store) -> u8 {
+        store.orders.positions.0.borrow()[0].passes
     }
 
     #[test]
-    fn a_range_is_sorted_on_demand_and_keeps_its_changes_until_then() {
-        let mut store = Store::new(7);
-        let mut keys = 0..3 * RANGE_KEYS;
-        keys.clone().for_each(|key| store.set(LogIndex(1), &key.to_be_bytes(), b"v"));
-        // The first round stays in the backlogs, and the second one fills them.
-        for (changes, sorted) in [(100, 1), (2 * RANGE_KEYS, 4)] {
-            store.orders.positions.take();
-            assert!(store.database(0).walk(0, &mut |_, _| ControlFlow::Break(())).is_break());
-            for _ in 0..changes {
-                store.remove(0, &keys.start.to_be_bytes());
-                store.set(LogIndex(2), &keys.end.to_be_bytes(), b"v");
-                keys = keys.start + 1..keys.end + 1;
+    fn pages_equal_a_full_sort_during_writes_and_rehashing() {
+        let entry = |key: usize| (position(&key.to_be_bytes()), key.to_be_bytes().to_vec());
+        let (mut store, mut from) = (filled(), 0);
+        let mut model: BTreeSet<_> = (0..KEYS).map(entry).collect();
+        for round in 0..200usize {
+            let expected = model.range((from, Vec::new())..).take(300).cloned();
+            let found = page(&store, from, 300);
+            assert_eq!(found, Vec::from_iter(expected), "round {round}");
+            from = found.get(299).map_or(0, |(at, _)| *at);
+            for key in 20 * round..20 * (round + 1) {
+                store.remove(0, &key.to_be_bytes());
+                model.remove(&entry(key));
+                store.set(LogIndex(2), &(KEYS + key).to_be_bytes(), b"v");
+                model.insert(entry(KEYS + key));
             }
-            let index = store.orders.positions.get().unwrap().0[0].get().unwrap();
-            assert_eq!(index.ranges.iter().filter_map(|it| it.sorted.get()).count(), sorted);
-
-            let all =
-                keys.clone().map(usize::to_be_bytes).map(|key| (position(&key), key.to_vec()));
-            let (mut expected, mut found) = (all.collect::<Vec<_>>(), Vec::new());
-            expected.sort();
-            let _ = store.database(0).walk(expected[RANGE_KEYS].0, &mut |at, key| {
-                found.push((at, key.to_vec()));
-                ControlFlow::Continue(())
-            });
-            assert_eq!(found, expected[RANGE_KEYS..]);
-            assert_eq!(index.bytes.get(), index.ranges.iter().map(Range::bytes).sum::<usize>());
+            match round % 50 {
+                10 => store.rekey(HashSecret(round as u128)),
+                // Without it, the third scan gets all positions.
+                20 if round < 100 => store.trim_key_indexes(usize::MAX),
+                _ => store.do_maintenance(),
+            }
         }
+    }
+
+    #[test]
+    fn keys_with_equal_positions_are_ordered_by_name() {
+        let keys = [&b"0031187"[..], b"3485338"];
+        assert_eq!(position(keys[0]), position(keys[1]));
+        for secret in 0..8 {
+            let mut store = Store::new(secret);
+            keys.iter().for_each(|key| store.set(LogIndex(1), key, b"v"));
+            assert_eq!(page(&store, 0, 9), keys.map(|key| (position(key), key.to_vec())));
+        }
+    }
+
+    #[test]
+    fn a_scan_takes_one_pass_for_each_window() {
+        let (mut store, mut from) = (filled(), 0);
+        while let Some((next, _)) = page(&store, from, 11).get(10) {
+            from = *next;
+            store.trim_key_indexes(usize::MAX);
+        }
+        assert!(passes(&store) <= 5 + CALL_PASSES_MAX, "{}", passes(&store));
+        assert_eq!(store.key_index_bytes(), 0);
+    }
+
+    #[test]
+    fn the_jumps_of_one_turn_take_few_passes() {
+        let mut store = filled();
+        (0..100u64).for_each(|key| _ = page(&store, position(&key.to_be_bytes()), 1));
+        assert_eq!(passes(&store), JUMPS_MAX + 1);
+        store.trim_key_indexes(usize::MAX);
+        assert_eq!(store.key_index_bytes(), 0);
     }
 }

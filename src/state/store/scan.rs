@@ -14,6 +14,8 @@
 //!
 //! A cursor with the mark of another secret restarts the scan, so no key is missed.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
 use kvorum_protocol::limits::{DATABASES, LEASES};
@@ -160,7 +162,7 @@ impl<'a> DatabaseView<'a> {
 
     /// Calls `each`, in key order and until it breaks, with the items of the database whose keys
     /// start with `prefix` and sort after `after`. Scans all items if there is no
-    /// [index](Store::order), and requests one.
+    /// [index](Store::order).
     pub fn range(
         self,
         prefix: &[u8],
@@ -192,15 +194,17 @@ impl<'a> DatabaseView<'a> {
                 }
             }
         }
-        self.store.orders.request(self.index);
-        let mut items = Vec::new();
+        self.store.orders.note_miss(self.index, self.store.applied());
+        let mut keys = Vec::new();
         self.each(|item| {
             if item.key().starts_with(prefix) && is_after(item.key()) {
-                items.push(item);
+                keys.push(Reverse(item.key()));
             }
         });
-        items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
-        let _ = items.into_iter().try_for_each(each);
+        // A heap sorts only the keys of the page.
+        let mut keys = BinaryHeap::from(keys);
+        let keys = std::iter::from_fn(|| keys.pop());
+        let _ = keys.filter_map(|key| self.store.item(self.index, key.0)).try_for_each(each);
     }
 
     /// Calls `each`, in any order, with the items whose keys have one of some prefixes. Without an
@@ -212,7 +216,7 @@ impl<'a> DatabaseView<'a> {
     ) {
         prefixes.sort_unstable();
         prefixes.dedup_by(|prefix, earlier| prefix.starts_with(earlier));
-        if prefixes.len() > 1 && self.store.orders.complete(self.index).is_none() {
+        if !prefixes.is_empty() && self.store.orders.complete(self.index).is_none() {
             self.store.orders.request(self.index);
             return self.each(|item| {
                 let before = &prefixes[..prefixes.partition_point(|it| *it <= item.key())];
@@ -229,7 +233,7 @@ impl<'a> DatabaseView<'a> {
         }
     }
 
-    fn contains(self, item: &Item) -> bool {
+    pub(super) fn contains(self, item: &Item) -> bool {
         item.database() == self.index
             && self.store.exists(item)
             && self.store.slots.is_visible(item)

@@ -239,7 +239,7 @@ impl<'a> Eviction<'a> {
         'a: 'k,
     {
         let store = self.store;
-        store.orders.request(db_index);
+        store.orders.require(db_index);
         let keys = store.orders.complete(db_index)?;
         let keys = keys.from(start).chain(keys.from(b"").take_while(move |key| *key < start));
         Some(keys.step_by(stride).filter_map(move |key| store.item(db_index, key)))

@@ -31,7 +31,7 @@ impl<'a> ClientEvents<'a> {
         self.0.replicated.has_order_for(read)
     }
 
-    /// Whether a database has an ordered index. If not, starts building it.
+    /// Requests the ordered index of a database. Returns false while it is being built.
     #[inline]
     pub fn orders_keys(self, database: u8) -> bool {
         self.0.replicated.orders_keys(database)

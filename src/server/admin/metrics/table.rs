@@ -382,8 +382,9 @@ const REQUESTS: [Metric; 18] = [
 const MEMORY: [Metric; 6] = [
     gauge(
         "kvorum_memory_bytes",
-        "Memory by kind: keys (with their values, even if cold), sessions, history (for watches), \
-         buffers (of connections), log (entries kept for members), watches.",
+        "Memory by kind: keys (with their values, even if cold), key_indexes (for listings and \
+         scans), sessions, history (for watches), buffers (of connections), log (entries kept for \
+         members), watches.",
         |source, out| {
             for (kind, bytes) in source.report().flat_map(|report| &report.memory) {
                 out.labeled("kind", kind, bytes);

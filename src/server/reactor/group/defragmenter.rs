@@ -80,7 +80,8 @@ impl Defragmenter {
             return false;
         }
         let resident = Tier::of(node.store()).map(Tier::resident_bytes);
-        let data_bytes = resident.unwrap_or_else(|| node.state().bytes()) as u64;
+        let state_bytes = || node.state().bytes() + node.store().key_index_bytes();
+        let data_bytes = resident.unwrap_or_else(state_bytes) as u64;
         let log_bytes = node.raft().log().memory_bytes().max(node.state().history.bytes());
         let caches = (log_bytes + search_bytes) as u64;
         let overhead = || resident_bytes().unwrap_or(0).saturating_sub(data_bytes + caches);

@@ -117,6 +117,7 @@ impl<'a> Tier<'a> {
     pub fn resident_bytes(self) -> usize {
         let (saved, loaded) = self.accounted();
         (self.store.bytes() - self.store.stray_bytes()).saturating_add_signed(loaded - saved)
+            + self.store.key_index_bytes()
             + self.state.heat.bytes()
     }
 
