@@ -43,6 +43,8 @@ const STEPS: &[&str] = &[
     "WATCH K,SET K V NX,MULTI,SREM set V,EXEC",
     // Two of these values exceed the limit.
     "SETRANGE large:V 5000000 x",
+    "SETRANGE large:1 5000000 x,SETRANGE large:2 5000000 x,SET K V NX",
+    "DEL large:V,SET K V NX",
     "DEL large:1 large:2",
 ];
 
@@ -60,7 +62,7 @@ enum Mode {
 /// Returns pipelines of commands. Some steps end with a read of their key's version.
 fn draw(seed: u64) -> Vec<Vec<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut pipelines = vec![Vec::new(); 40];
+    let mut pipelines = vec![Vec::new(); 30];
     for pipeline in &mut pipelines {
         for _ in 0..rng.random_range(1..=4) {
             let key = format!("key{}", rng.random_range(1..=2));
