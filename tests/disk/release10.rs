@@ -7,36 +7,23 @@
 //! `node.jsonl` is that release's sorted export. `backup` and the archive are the node's.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kvorum_values::linked_segment;
-use tempfile::TempDir;
 
-use crate::support::process::{output_of, succeeds};
+use crate::fixtures::{Fixtures, restore};
 use crate::support::resp::{Resp, ask};
-use crate::support::server::{Server, kvorum};
-use crate::support::{tool, until};
+use crate::support::server::Server;
+use crate::support::until;
+
+const FIXTURES: Fixtures = Fixtures("release10");
 
 const TIERING: [&str; 4] = ["--resident-max", "16mb", "--incremental-snapshots", "true"];
-
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release10").join(name)
-}
-
-fn unpack(name: &str) -> TempDir {
-    let (packed, directory) = (fixture(&format!("{name}.tar.xz")), tempfile::tempdir().unwrap());
-    let [packed, path] = [&*packed, directory.path()].map(|path| path.to_str().unwrap());
-    tool("tar", &["-xf", packed, "-C", path, "--strip-components=1", "--no-same-owner"]);
-    directory
-}
 
 /// Checks all but the large values in database 5.
 #[track_caller]
 fn assert_serves(server: &Server) {
-    let export = output_of(kvorum().args(["export", "-u", server.address(), "-"]));
-    let mut lines = Vec::from_iter(export.lines().filter(|it| !it.contains(r#""database":5"#)));
-    lines.sort_unstable();
-    assert_eq!(lines, Vec::from_iter(fs::read_to_string(fixture("node.jsonl")).unwrap().lines()));
+    FIXTURES.assert_export(server.address(), "node.jsonl");
     let mut client = Resp::connect(server.address());
     for n in 1..=2 {
         assert_eq!(ask(&mut client, &format!("BF.MEXISTS seen{n} item0 item79")), "*2 :1 :1");
@@ -81,7 +68,7 @@ fn links(data: &Path) -> Vec<String> {
 
 #[test]
 fn a_node_opens_its_directory_and_keeps_its_database_limits() {
-    let data = unpack("node");
+    let data = FIXTURES.unpack("node.tar.xz");
     let server = Server::start_in(data.path(), &["--database-limits", "1=1mb,2=2mb:lru"]);
     assert_serves(&server);
     let mut client = Resp::connect(server.address());
@@ -93,7 +80,7 @@ fn a_node_opens_its_directory_and_keeps_its_database_limits() {
 
 #[test]
 fn the_old_value_files_are_replaced() {
-    let data = unpack("tiered");
+    let data = FIXTURES.unpack("tiered.tar.xz");
     let (old, flags) = (links(data.path()), [&TIERING[..], &["--spill-everything=true"]].concat());
     let mut server = Server::start_in(data.path(), &flags);
     until("no old link is left", || {
@@ -108,7 +95,7 @@ fn the_old_value_files_are_replaced() {
 /// The old checksum covers only the location and the value, as that of another member would.
 #[test]
 fn an_old_record_with_the_value_of_another_key_is_not_served() {
-    let data = unpack("tiered");
+    let data = FIXTURES.unpack("tiered.tar.xz");
     let (own, foreign) = ("1:007 ".repeat(200), "1:008 ".repeat(20_000));
     let forged = links(data.path()).into_iter().filter(|name| {
         let mut bytes = fs::read(data.path().join(name)).unwrap();
@@ -129,7 +116,7 @@ fn an_old_record_with_the_value_of_another_key_is_not_served() {
 
 #[test]
 fn a_rebuilt_group_opens_its_directory_and_keeps_its_versions() {
-    let data = unpack("rebuilt");
+    let data = FIXTURES.unpack("rebuilt.tar.xz");
     let server = Server::start_in(data.path(), &["--peer-listen", "127.0.0.1:0"]);
     assert_serves(&server);
     assert!(server.status_number("term") > 1_000_000_000);
@@ -138,13 +125,10 @@ fn a_rebuilt_group_opens_its_directory_and_keeps_its_versions() {
 
 #[test]
 fn a_backup_and_an_archive_are_restored() {
-    let archive = unpack("archive");
-    for (source, flags) in [(&*fixture("backup"), None), (archive.path(), Some("--to-version=43"))]
-    {
-        let directory = tempfile::tempdir().unwrap();
-        let data = directory.path().join("data");
-        succeeds(kvorum().arg("restore").arg(source).arg("--data").arg(&data).args(flags));
-        assert_serves(&Server::start_in(&data, &[]));
+    let archive = FIXTURES.unpack("archive.tar.xz");
+    let backup = FIXTURES.path("backup");
+    for data in [restore(&backup, &[]), restore(archive.path(), &["--to-version=43"])] {
+        assert_serves(&Server::start_in(data.path(), &[]));
     }
 }
 
@@ -154,7 +138,7 @@ mod slow {
     #[test]
     fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
         for flags in [&TIERING[..], &[]] {
-            let data = unpack("tiered");
+            let data = FIXTURES.unpack("tiered.tar.xz");
             let server = Server::start_in(data.path(), flags);
             assert_serves(&server);
             assert_cold_values(&server);

@@ -5,47 +5,19 @@
 //! results of a script, and on a node also users, functions and the data of the other protocols.
 //! The `.jsonl` files are that release's sorted exports. `backup` and the archive are the node's.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use tempfile::TempDir;
-
+use crate::fixtures::{Fixtures, restore};
 use crate::support::client::Raw;
 use crate::support::http::{get, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
-use crate::support::process::{Run as _, output_of, succeeds};
+use crate::support::process::{Run as _, succeeds};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
-use crate::support::{tool, until};
+use crate::support::until;
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release9").join(name)
-}
-
-fn unpack_into(name: &str, directory: &Path) {
-    let packed = fixture(&format!("{name}.tar.gz"));
-    let [packed, directory] = [&*packed, directory].map(|path| path.to_str().unwrap());
-    std::fs::create_dir_all(directory).unwrap();
-    tool("tar", &["-xzf", packed, "-C", directory, "--strip-components=1", "--no-same-owner"]);
-}
-
-fn unpack(name: &str) -> TempDir {
-    let directory = tempfile::tempdir().unwrap();
-    unpack_into(name, directory.path());
-    directory
-}
-
-/// Compares an export with a stored one. The stored one omits the large values in database 5.
-#[track_caller]
-fn assert_export(address: &str, name: &str) {
-    let export = output_of(kvorum().args(["export", "-u", address, "-"]));
-    let mut lines: Vec<&str> =
-        export.lines().filter(|it| !it.contains(r#""database":5"#)).collect();
-    lines.sort_unstable();
-    let expected = std::fs::read_to_string(fixture(&format!("{name}.jsonl"))).unwrap();
-    lines.iter().zip(expected.lines()).for_each(|(found, line)| assert_eq!(*found, line));
-    assert_eq!(lines.len(), expected.lines().count());
-}
+const FIXTURES: Fixtures = Fixtures("release9");
 
 /// Starts a node, and checks the data of every protocol.
 fn assert_serves(data: &Path, flags: &[&str], export: &str) -> Server {
@@ -53,7 +25,7 @@ fn assert_serves(data: &Path, flags: &[&str], export: &str) -> Server {
     let ports =
         ["--memcached-listen", &memcached, "--consul-listen", &consul, "--etcd-listen", &etcd];
     let server = Server::start_in(data, &[&ports, flags].concat());
-    assert_export(server.address(), export);
+    FIXTURES.assert_export(server.address(), &format!("{export}.jsonl"));
     for (n, etcd_key) in [(1, "a2V5MQ=="), (2, "a2V5Mg==")] {
         let mut client = Resp::connect(server.address());
         assert_eq!(ask(&mut client, &format!("FCALL answer{n} 0")), format!(":{n}"));
@@ -81,41 +53,34 @@ fn assert_serves(data: &Path, flags: &[&str], export: &str) -> Server {
     server
 }
 
-fn restore(source: &Path, flags: &[&str]) -> (TempDir, PathBuf) {
-    let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().join("data");
-    succeeds(kvorum().arg("restore").arg(source).arg("--data").arg(&data).args(flags));
-    (directory, data)
-}
-
 /// The root raises its cluster version after it has announced itself, and before the others join.
 #[test]
 fn the_groups_of_a_restored_machine_join() {
     let mut machines = Machines::prepare(1, "--groups 3");
     let mut restore = kvorum();
-    restore.arg("restore").arg(fixture("machine-backup")).arg("--data").arg(machines.data(1));
+    restore.arg("restore").arg(FIXTURES.path("machine-backup")).arg("--data").arg(machines.data(1));
     succeeds(restore.args(["--groups", "3"]));
     machines.launch(1, "");
     until("the groups have joined", || {
         machines.command("shard list").run().status.success().then_some(())
     });
     machines.settle();
-    assert_export(&machines.address(1, 1), "machine");
+    FIXTURES.assert_export(&machines.address(1, 1), "machine.jsonl");
 }
 
 #[test]
 fn a_backup_is_restored() {
-    let (_directory, data) = restore(&fixture("backup"), &[]);
-    assert_serves(&data, &[], "node");
+    let data = restore(&FIXTURES.path("backup"), &[]);
+    assert_serves(data.path(), &[], "node");
 }
 
 #[test]
 fn an_archive_is_restored_to_its_last_two_versions() {
-    let archive = unpack("archive");
-    let (_directory, data) = restore(archive.path(), &["--to-version", "67"]);
-    assert_serves(&data, &[], "node");
-    let (_directory, data) = restore(archive.path(), &["--to-version", "68"]);
-    assert_eq!(Server::start_in(&data, &[]).text().ask("GET archived"), "VALUE later");
+    let archive = FIXTURES.unpack("archive.tar.gz");
+    let data = restore(archive.path(), &["--to-version", "67"]);
+    assert_serves(data.path(), &[], "node");
+    let data = restore(archive.path(), &["--to-version", "68"]);
+    assert_eq!(Server::start_in(data.path(), &[]).text().ask("GET archived"), "VALUE later");
 }
 
 mod slow {
@@ -123,13 +88,13 @@ mod slow {
 
     #[test]
     fn a_node_opens_its_directory() {
-        assert_serves(unpack("node").path(), &[], "node");
+        assert_serves(FIXTURES.unpack("node.tar.gz").path(), &[], "node");
     }
 
     #[test]
     fn a_tiered_node_opens_its_directory_with_and_without_tiering() {
         for flags in [&["--resident-max", "16mb"][..], &[]] {
-            let data = unpack("tiered");
+            let data = FIXTURES.unpack("tiered.tar.gz");
             let server = assert_serves(data.path(), flags, "tiered");
             let mut client = Resp::connect(server.address());
             ask(&mut client, "SELECT 5");
@@ -144,9 +109,9 @@ mod slow {
     #[test]
     fn a_machine_opens_the_directories_of_its_groups() {
         let mut machines = Machines::prepare(1, "--groups 3");
-        unpack_into("machine", &machines.data(1));
+        FIXTURES.unpack_into("machine.tar.gz", &machines.data(1));
         machines.launch(1, "");
         machines.settle();
-        assert_export(&machines.address(1, 1), "machine");
+        FIXTURES.assert_export(&machines.address(1, 1), "machine.jsonl");
     }
 }

@@ -309,7 +309,8 @@ pub fn copy_fixture(name: &str, data: &Path) {
     for file in fs::read_dir(fixture).unwrap().map(Result::unwrap) {
         let mut bytes = fs::read(file.path()).unwrap();
         match file.path().extension().and_then(|extension| extension.to_str()) {
-            Some("jsonl") => continue,
+            Some("jsonl" | "xz") => continue,
+            None if file.file_name() == "backup" => continue,
             Some("log") => bytes.resize(SEGMENT_BYTES, 0),
             _ => {}
         }
