@@ -196,7 +196,7 @@ fn a_hold_must_be_a_known_cluster_version() {
     }
 }
 
-/// Tests with the binaries of releases 0.1.2 to 0.1.4, which `tests/run --programs` builds.
+/// Tests with the binaries of releases 0.1.2 to 0.1.5, which `tests/run --programs` builds.
 mod previous_release {
     use super::*;
 
@@ -340,6 +340,11 @@ mod previous_release {
         }
 
         #[test]
+        fn an_upgrade_from_0_1_5_under_load_is_undone_repeated_and_released() {
+            undo_repeat_and_release("0.1.5", 11, " 0.1.5/11\n");
+        }
+
+        #[test]
         fn one_rolling_restart_upgrades_a_cluster_and_splits_it_into_groups() {
             let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
             let mut machines = Machines::prepare(3, "");
@@ -369,18 +374,18 @@ mod previous_release {
 
         #[test]
         fn an_upgrade_of_machines_under_load_is_undone_repeated_and_released() {
-            let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+            let Some(old) = program("kvorum-0.1.5", "kvorum") else { return };
             let (old, new) = (Some(PathBuf::from(old)), None);
             let mut machines = Machines::prepare(3, "--groups 2");
             machines.binary = old.clone();
             (1..=3).for_each(|id| machines.launch(id, ""));
             machines.settle();
             let rounds = under_load(&machines.servers().join(","), |rounds| {
-                let hold = format!("{HOLD} 10");
+                let hold = format!("{HOLD} 11");
                 for (binary, flags, version) in [
-                    (&new, &*hold, format!(" {RELEASE}/10")),
-                    (&old, "", " 0.1.4/10".to_owned()),
-                    (&new, &*hold, format!(" {RELEASE}/10")),
+                    (&new, &*hold, format!(" {RELEASE}/11")),
+                    (&old, "", " 0.1.5/11".to_owned()),
+                    (&new, &*hold, format!(" {RELEASE}/11")),
                     (&new, "", format!(" {RELEASE}/{NEWEST}")),
                 ] {
                     machines.binary = binary.clone();
@@ -444,16 +449,16 @@ mod previous_release {
 
         #[test]
         fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
-            let Some(old) = program("kvorum-0.1.4", "kvorum") else { return };
+            let Some(old) = program("kvorum-0.1.5", "kvorum") else { return };
             let mut cluster = Cluster::prepare(3, 0, &[]);
             [1, 2].into_iter().for_each(|id| cluster.start_node(id));
             let leader = cluster.leader();
             assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
             start_old(&mut cluster, 3, &old);
-            await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:10"));
+            await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:11"));
             assert_eq!(ask(&cluster, leader, "HSET h b 2"), ":1");
             let exit = cluster.terminate(3);
-            assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 10"), "{exit:?}");
+            assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 11"), "{exit:?}");
             cluster.start_node(3);
             assert_eq!(ask(&cluster, 3, "HLEN h"), ":2");
         }

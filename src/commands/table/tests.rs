@@ -1,6 +1,6 @@
 //! Invariants of every row of the table.
 
-use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_4};
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_5};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Decoded, Decoder};
 
@@ -95,7 +95,7 @@ fn subcommands_are_named_after_their_command_and_have_none() {
 }
 
 /// The highest cluster version of any release. `released.txt` is that release's `COMMAND LIST`.
-const RELEASED_VERSION: u16 = RELEASE_0_1_4;
+const RELEASED_VERSION: u16 = RELEASE_0_1_5;
 
 /// New members would apply such a command, and old members would reject it.
 #[test]

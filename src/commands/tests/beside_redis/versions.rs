@@ -70,7 +70,8 @@ const OWN: &str = "bf. catalog changes config|record consul convert ft. import j
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(RELEASE_0_1_4), released.lines().collect::<Vec<_>>());
+    assert_eq!(listed(RELEASE_0_1_5), released.lines().collect::<Vec<_>>());
+    assert_eq!(listed(RELEASE_0_1_4), include_str!("version10.txt").lines().collect::<Vec<_>>());
     assert_eq!(listed(RELEASE_0_1_3), include_str!("version9.txt").lines().collect::<Vec<_>>());
     assert_eq!(listed(SHARDS), include_str!("version8.txt").lines().collect::<Vec<_>>());
     for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS, ETCD, SHARDS] {
