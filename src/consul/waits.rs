@@ -187,7 +187,8 @@ impl Waits {
         let (next_pass, mut search) = (self.pass + 1, None);
         let watched = self.watch(state, subject, own);
         if own != Some(index) {
-            if index > applied.0 || watched.changed > index {
+            let is_unknown = index > applied.0 || state.history.is_lost(LogIndex(index));
+            if is_unknown || watched.changed > index {
                 return false;
             }
             if index < watched.since && Some(index) != watched.initial {

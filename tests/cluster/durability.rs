@@ -204,6 +204,35 @@ fn after_a_power_failure_of_all_voters_no_version_is_issued_twice() {
     assert!(logs.contains("may be lost"), "{logs}");
 }
 
+/// A watch may resume before its node has applied the gap, or after that.
+#[test]
+fn a_watch_from_a_lost_version_is_behind() {
+    let mut cluster = start_unsynced();
+    let kept = cluster.node(cluster.leader()).status_number("applied");
+    let images = images(&cluster, [1, 2, 3]);
+    (0..20).for_each(|_| _ = run(&cluster, 1, "INCR lost"));
+    let lost = cluster.node(1).status_number("applied");
+    (1..=3).for_each(|id| cluster.pause(id));
+    (1..=3).for_each(|id| cut_power(&mut cluster, id, &images[id - 1]));
+    let watch = |cluster: &Cluster, from: u64| {
+        let mut watcher = cluster.text(1);
+        // Otherwise a node without a leader closes the connection.
+        assert_eq!(watcher.ask("QUORUM r=1"), "OK");
+        assert_eq!(watcher.ask(&format!("WATCH l from={from}")), format!("WATCHING from={from}"));
+        watcher
+    };
+    cluster.start_node(1);
+    let (early, mut intact) = (watch(&cluster, lost), watch(&cluster, kept));
+    (2..=3).for_each(|id| cluster.start_node(id));
+    run(&cluster, 1, "SET later 1");
+    for mut watcher in [early, watch(&cluster, lost)] {
+        let line = watcher.reply();
+        assert!(line.starts_with("BEHIND from="), "{line}");
+    }
+    let line = until("a change", || Some(intact.reply()).filter(|it| !it.starts_with("PROGRESS")));
+    assert!(line.starts_with("SET ") && line.ends_with(" later 1"), "{line}");
+}
+
 #[test]
 fn a_rebuild_ends_the_wait_for_a_lost_voter() {
     let mut cluster = start_unsynced();

@@ -18,8 +18,8 @@ impl ReplicatedState {
         self.state.history.follow(batch, first, offset);
     }
 
-    /// Returns the history position after entry `index`, or `None` if later entries have been
-    /// dropped.
+    /// Returns the history position after entry `index`, or `None` if that entry was lost or later
+    /// ones have been dropped.
     #[must_use]
     pub fn position(&self, index: LogIndex) -> Option<Position> {
         inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(index));

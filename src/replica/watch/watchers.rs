@@ -287,6 +287,26 @@ impl Watchers {
         self.set_all_lagging(applied, ResumeAt::Entry(last_sent), |_| true);
     }
 
+    /// Ends the watches that have waited for a version in the gap between two entries, if a power
+    /// failure has lost that version.
+    #[cold]
+    fn cancel_lost(
+        &mut self,
+        node: &Node,
+        before: LogIndex,
+        after: LogIndex,
+        listeners: &mut impl Listeners,
+    ) {
+        let is_lost = |watch: &Watch| {
+            matches!(watch.state, State::Live { from, .. }
+                if before < from && from < after && node.replicated().position(from).is_none())
+        };
+        let lost = self.watches.iter().filter(|(_, watch)| is_lost(watch));
+        for id in lost.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.cancel(id, after, listeners);
+        }
+    }
+
     /// Resumes a connection's paused watches after its client has read.
     pub fn resume(&mut self, connection: u64) {
         for id in self.by_connection.get(&connection).into_iter().flatten() {
@@ -317,6 +337,9 @@ impl Watchers {
             });
             for (version, database, key) in gaps.drain(..) {
                 self.skip(version, database, key, &before);
+            }
+            if live.delivered() > before.delivered().next() {
+                self.cancel_lost(node, before.delivered(), live.delivered(), listeners);
             }
             match step {
                 // A watch under backpressure resumes from `before` later.

@@ -88,6 +88,8 @@ struct Segment {
     /// The index of that entry, and its offset in the batch.
     first: LogIndex,
     offset: usize,
+    /// Whether the batch is a gap that stands for entries which a power failure may have lost.
+    is_loss: bool,
     /// The encoded notes, in entry order.
     notes: Vec<u8>,
 }
@@ -271,7 +273,10 @@ impl History {
         // The next batch is likely to need as many notes as the last one.
         let notes = self.segments.back().map_or(0, |last| last.notes.len());
         let notes = Vec::with_capacity(notes.min(batch.bytes().len()));
-        let segment = Segment { batch: batch.clone(), first, offset, notes };
+        // The gap of a slot move never starts a term.
+        let is_loss = batch.is_gap()
+            && self.segments.back().is_none_or(|it| it.batch.header().term != batch.header().term);
+        let segment = Segment { batch: batch.clone(), first, offset, is_loss, notes };
         self.bytes += segment.bytes();
         self.segments.push_back(segment);
         self.drop_surplus();
@@ -458,10 +463,23 @@ impl History {
 
     // Reading
 
-    /// Returns the position after entry `delivered`, or `None` if later entries have been dropped.
-    /// `applied` is the last applied index.
+    /// Whether the log has skipped `index` after a power failure. A reader that has received such
+    /// an entry has seen changes that were lost.
+    #[must_use]
+    pub fn is_lost(&self, index: LogIndex) -> bool {
+        let following = self.segments.partition_point(|segment| segment.first <= index);
+        let segment = following.checked_sub(1).map(|at| &self.segments[at]);
+        // The last index of a gap is an applied index, at which a new reader may start.
+        segment.is_some_and(|it| it.is_loss && index < it.batch.header().last_index())
+    }
+
+    /// Returns the position after entry `delivered`, or `None` if that entry is lost or later ones
+    /// have been dropped. `applied` is the last applied index.
     #[must_use]
     pub fn position(&self, delivered: LogIndex, applied: LogIndex) -> Option<Position> {
+        if self.is_lost(delivered) {
+            return None;
+        }
         let following = self.segments.partition_point(|segment| segment.first <= delivered.next());
         let at = match following.checked_sub(1) {
             // After its last entry, continue with the next segment.
@@ -645,15 +663,31 @@ mod tests {
 
     use super::*;
 
+    /// Returns a history with a gap of 100 indexes for each term.
+    fn gaps(terms: &[u64]) -> History {
+        let mut history = History::default();
+        history.set_bytes_max(usize::MAX);
+        for (first, term) in (1..).step_by(100).map(LogIndex).zip(terms) {
+            let mut gap = BatchBuilder::new(first);
+            gap.skip(100);
+            let gap = gap.seal(Term(*term), LogTimeMs(1), 0).unwrap();
+            history.follow(&gap, first, BATCH_HEADER_BYTES);
+        }
+        history
+    }
+
+    #[test]
+    fn a_reader_cannot_resume_within_a_gap_that_starts_a_term() {
+        let history = gaps(&[1, 2]);
+        let resumes = |delivered| history.position(LogIndex(delivered), LogIndex(200)).is_some();
+        assert_eq!([100, 101, 199, 200].map(resumes), [true, false, false, true]);
+    }
+
     /// A watch goes live only at the position of the applied index.
     #[test]
     fn a_reader_reaches_the_end_of_a_gap_in_the_log() {
-        let (first, applied) = (LogIndex(1), LogIndex(100));
-        let mut gap = BatchBuilder::new(first);
-        gap.skip(100);
-        let mut history = History::default();
-        history.follow(&gap.seal(Term(1), LogTimeMs(1), 0).unwrap(), first, BATCH_HEADER_BYTES);
-        for delivered in [0, 50, 100] {
+        let (history, applied) = (gaps(&[1, 1]), LogIndex(200));
+        for delivered in [0, 100, 150, 200] {
             let mut position = history.position(LogIndex(delivered), applied).unwrap();
             let step = history.read(
                 &mut position,
