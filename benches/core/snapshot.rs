@@ -67,6 +67,7 @@ fn write(keys: u64, disk: &Arc<FileDisk>) -> SnapshotInfo {
         terms: vec![(LogIndex(1), Term(1))],
         hash_seed: 0,
         metadata: state.metadata,
+        tombstones: state.store.tombstones.clone().unwrap_or_default(),
         state_hash: state.hash(),
         keys,
     };

@@ -75,7 +75,7 @@ pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_s
 pub use command_error::{code_of_refusal, host_and_port};
 pub use connection::libraries::Workaround;
 pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
-pub use connection::queue::{LocalCommand, TransactionLimits};
+pub use connection::queue::{LocalCommand, MissingKey, TransactionLimits, WatchToken};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode};
 pub use connection::{CLIENT_ID_BITS, CommandNumber, ConnectionState, Mode};
@@ -93,6 +93,7 @@ pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
 pub use data::search::{deletion_step, drops_index, reads_index};
 pub use data::shards::{PLACEMENT_RECORD, load_command};
+pub use data::transactions::missing_stamp;
 pub use database_limits::{DatabaseLimit, DatabaseLimits, DatabaseUse, EvictionPolicy};
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
 pub use dispatch::{describe_node, dispatch, execute, only_reports};

@@ -13,7 +13,7 @@ use crate::admin::config::sets_valid_settings;
 use crate::classify::memory::MemoryNeed;
 use crate::command_error::CommandError;
 use crate::data::import::Advance;
-use crate::data::transactions::watch_stamp;
+use crate::data::transactions::has_version;
 use crate::keyspace::{FLOOR_EXCEEDED, Keyspace, KeyspaceMut, Transient};
 use crate::spec::traits::Role;
 use crate::spec::{Handler, StateHandler};
@@ -372,15 +372,11 @@ pub(crate) fn begin<'a>(
 
 pub(crate) fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
     let keys = keys.of(check.database);
-    let found = keys.find(check.key);
-    let none = LogIndex(0);
+    let find = || keys.find(check.key);
     match check.expected {
-        Expected::Version(expected) => {
-            let version = found.map_or(none, |found| found.version);
-            expected == version || found.is_some() && expected == watch_stamp(&*keys, version)
-        }
-        Expected::CreatedBy(index) => found.map_or(none, |found| found.created) == index,
-        Expected::Value(value) => found.is_some_and(|found| found.value.as_string() == Some(value)),
-        Expected::Exists(exists) => found.is_some() == exists,
+        Expected::Version(expected) => has_version(&*keys, check.key, expected),
+        Expected::CreatedBy(index) => find().map_or(LogIndex(0), |found| found.created) == index,
+        Expected::Value(value) => find().is_some_and(|it| it.value.as_string() == Some(value)),
+        Expected::Exists(exists) => find().is_some() == exists,
     }
 }

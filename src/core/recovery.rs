@@ -452,6 +452,7 @@ mod tests {
 
     use super::*;
     use kvorum_state::metadata::StateMetadata;
+    use kvorum_state::store::Tombstones;
 
     /// Builds a log with one SET per batch, in the terms that `term_of` returns.
     fn log(length: u64, term_of: impl Fn(u64) -> u64) -> Vec<Batch> {
@@ -481,6 +482,7 @@ mod tests {
             terms: recovery.log.terms.between(LogIndex(1), LogIndex(covered as u64 + 1)),
             hash_seed: 1,
             metadata: StateMetadata::default(),
+            tombstones: Tombstones::default(),
             state_hash: 0,
             keys: 1,
         };

@@ -64,6 +64,7 @@ impl Recovery {
             state_hash: self.state.hash(),
             keys: self.state.store.len() as u64,
             metadata: self.state.metadata,
+            tombstones: self.state.store.tombstones.clone().unwrap_or_default(),
         };
         SalvagedState { head, state: self.state, decided, skipped: self.skipped }
     }

@@ -14,7 +14,7 @@
 
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
 use kvorum_state::metadata::StateMetadata;
-use kvorum_state::store::VERSION_END;
+use kvorum_state::store::{Tombstones, VERSION_END};
 
 use crate::raft::{LogEnd, Terms};
 
@@ -40,6 +40,8 @@ pub struct SnapshotHead {
     pub keys: u64,
     /// The state's metadata. It is stored before the header, and only from cluster version 2 on.
     pub metadata: StateMetadata,
+    /// The recently removed keys. They follow the metadata, from cluster version 12 on.
+    pub tombstones: Tombstones,
 }
 
 impl SnapshotHead {
@@ -87,6 +89,7 @@ impl SnapshotHead {
             keys: u64_at(fixed, 48),
             members_index: LogIndex(u64_at(fixed, 56)),
             metadata: StateMetadata::default(),
+            tombstones: Tombstones::default(),
         };
         if head.members_index > end.index {
             return Err(DecodeError::Invalid("index of the member list"));
@@ -135,6 +138,7 @@ mod tests {
             state_hash: 12,
             keys: 2,
             metadata: StateMetadata::default(),
+            tombstones: Tombstones::default(),
         }
     }
 

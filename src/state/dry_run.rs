@@ -241,6 +241,14 @@ impl Keyspace for DryRun<'_> {
         self.view.key_set()
     }
 
+    fn last_swap(&self) -> LogIndex {
+        self.view.last_swap()
+    }
+
+    fn may_have_existed(&self, key: &[u8], since: LogIndex) -> bool {
+        self.view.may_have_existed(key, since)
+    }
+
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         self.scripts().read_in_entry(script, self, reply);
         // It may have exceeded only the lower limit of a dry run.

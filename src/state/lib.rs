@@ -26,6 +26,7 @@ pub mod sessions;
 pub mod settings;
 pub mod shards;
 pub mod store;
+mod watch;
 pub mod zero_copy;
 
 pub use kvorum_etcd::counts_repetitions;
@@ -45,7 +46,7 @@ use crate::metadata::StateMetadata;
 use crate::replies::Replies;
 use crate::sessions::{SessionBounds, Sessions};
 use crate::shards::{Route, route};
-use crate::store::{HashSecret, Item, KeyHash, Store, Wanted};
+use crate::store::{HashSecret, Item, KeyHash, Store, Tombstones, Wanted};
 
 /// The state machine. Only [`apply`](crate::apply::apply) changes its replicated
 /// parts.
@@ -104,6 +105,7 @@ impl State {
     ) -> State {
         let mut store = Store::new(secret);
         store.keeps_creation = metadata.rules().has_commands;
+        store.tombstones = metadata.rules().watch_detects_passing_keys.then(Tombstones::default);
         State {
             random: Cell::new(store.table.hash(b"chance").as_number()),
             store,

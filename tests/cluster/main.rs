@@ -33,6 +33,7 @@ mod search;
 mod settings;
 mod sharding;
 mod shortcuts;
+mod transactions;
 mod upgrades;
 mod waits;
 

@@ -30,6 +30,7 @@ pub fn head_of(state: &State) -> SnapshotHead {
         state_hash: state.hash(),
         keys: state.store.len() as u64,
         metadata: state.metadata,
+        tombstones: state.store.tombstones.clone().unwrap_or_default(),
     }
 }
 
@@ -99,6 +100,7 @@ impl Living {
             state_hash: self.state.hash(),
             keys: self.state.store.len() as u64,
             metadata: self.state.metadata,
+            tombstones: self.state.store.tombstones.clone().unwrap_or_default(),
         }
     }
 

@@ -9,9 +9,12 @@ pub(crate) mod tracking;
 use kvorum_protocol::limits::{CHECKS_MAX, Limits, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
+use kvorum_protocol::types::LogIndex;
 
 use crate::command_error::{CommandError, NameError};
-use crate::connection::queue::{Exec, FailedWatch, LocalCommand, Queue, TransactionLimits};
+use crate::connection::queue::{
+    Exec, FailedWatch, LocalCommand, MissingKey, Queue, TransactionLimits, WatchToken,
+};
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
 use queue::Queued;
@@ -412,9 +415,20 @@ impl ConnectionState {
     }
 
     /// Records that the node accepted the `WATCH` in `args`, whose reply comes under `tag`.
-    pub fn watch(&mut self, tag: u32, args: Arguments<'_>) {
+    /// `track` gets the database and each key.
+    pub fn watch(
+        &mut self,
+        tag: u32,
+        args: Arguments<'_>,
+        track: impl Fn(u8, &[u8]) -> WatchToken,
+    ) {
         let database = self.database;
-        self.queue.get_or_insert_default().watch(tag, database, args);
+        self.queue.get_or_insert_default().watch(tag, database, args, track);
+    }
+
+    /// Sets the version that `EXEC` expects of each key that was missing at its `WATCH`.
+    pub fn stamp_missing_keys(&mut self, stamp: impl Fn(&MissingKey<'_>) -> LogIndex) {
+        self.queue.iter_mut().for_each(|queue| queue.stamp_missing(&stamp));
     }
 
     /// Returns the tag of the first pending `WATCH`, and the databases and the keys from that one

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
@@ -125,6 +126,25 @@ struct Watched {
     key: Box<[u8]>,
     /// `None` until the reply has arrived, and after an error.
     version: Option<LogIndex>,
+    /// The entry at which `WATCH` has found the key missing.
+    missing_at: Option<LogIndex>,
+    token: WatchToken,
+}
+
+/// Makes the node track a watched key, for as long as a connection holds it.
+pub type WatchToken = Arc<()>;
+
+/// A key that was missing at its `WATCH`.
+#[derive(Clone, Copy, Debug)]
+pub struct MissingKey<'a> {
+    /// The database that was selected.
+    pub database: u8,
+    /// The key.
+    pub key: &'a [u8],
+    /// The token that the node has issued for it.
+    pub token: &'a WatchToken,
+    /// The entry at which the `WATCH` has executed.
+    pub since: LogIndex,
 }
 
 /// A `WATCH` that has failed. Its transaction would run unguarded, so `EXEC` discards it.
@@ -307,7 +327,7 @@ impl Queue {
             return Ok(Exec::Later);
         }
         let mut transaction = Cow::Borrowed(&commands.transaction);
-        for Watched { database, key, version } in &self.watched {
+        for Watched { database, key, version, .. } in &self.watched {
             let Some(version) = *version else { continue };
             let expected = Expected::Version(version);
             transaction.to_mut().check(&Check { database: *database, key, expected });
@@ -335,10 +355,31 @@ impl Queue {
     }
 
     /// Records keys whose versions have been requested.
-    pub(crate) fn watch(&mut self, tag: u32, database: u8, args: Arguments<'_>) {
+    pub(crate) fn watch(
+        &mut self,
+        tag: u32,
+        database: u8,
+        args: Arguments<'_>,
+        track: impl Fn(u8, &[u8]) -> WatchToken,
+    ) {
         let (keys, first) = (args.from(1), self.watched.len());
         self.asked.push_back((tag, first..first + keys.len()));
-        self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
+        self.watched.extend(keys.map(|key| Watched {
+            database,
+            key: key.into(),
+            version: None,
+            missing_at: None,
+            token: track(database, key),
+        }));
+    }
+
+    /// Sets the version that `EXEC` expects of each missing key.
+    pub(crate) fn stamp_missing(&mut self, stamp: impl Fn(&MissingKey<'_>) -> LogIndex) {
+        for Watched { database, key, version, missing_at, token } in &mut self.watched {
+            if let Some(since) = *missing_at {
+                *version = Some(stamp(&MissingKey { database: *database, key, token, since }));
+            }
+        }
     }
 
     pub(crate) fn note_failed_watch(&mut self, failed: FailedWatch) {
@@ -379,7 +420,10 @@ impl Queue {
             matches!(response, Response::Error { message, .. } if message.starts_with("MOVED "));
         let slot = keys.clone().next().filter(|_| is_moved).map(hash_slot);
         let failed = FailedWatch::new(keys, slot);
-        let reply = if let Response::Reply { reply, .. } = response { reply } else { &b""[..] };
+        let (index, reply) = match *response {
+            Response::Reply { version, reply } => (version, reply),
+            _ => (LogIndex(0), &b""[..]),
+        };
         let Some(versions) = versions(reply) else {
             if !asked.is_empty() {
                 self.note_failed_watch(failed);
@@ -389,6 +433,7 @@ impl Queue {
         self.failed_watch.take_if(|it| it.keys == failed.keys && !asked.is_empty());
         for (watched, version) in self.watched[asked].iter_mut().zip(versions) {
             watched.version = Some(version);
+            watched.missing_at = (version == LogIndex(0)).then_some(index);
         }
         true
     }

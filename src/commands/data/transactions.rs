@@ -17,6 +17,9 @@ use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{About, CommandSpec, Handler, KEY, StateHandler, many, row};
 
+/// Marks the stamp of a missing key.
+const MISSING: u64 = 1 << 62;
+
 const TRANSACTION: About = About {
     flags: &[
         Flag::NoScript,
@@ -139,10 +142,30 @@ fn versions(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 
 /// Returns what `WATCH` remembers of a key with this version. One entry can write the same key in
 /// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
-/// the 48 bits of a version.
-pub(crate) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
-    if !Rules::of(keys.cluster_version()).watch_detects_swaps {
+/// the 48 bits of a version. A swap counts as a write, because a second one can revert it.
+fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
+    let rules = Rules::of(keys.cluster_version());
+    if !rules.watch_detects_swaps {
         return version;
     }
-    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)
+    let swapped = if rules.watch_detects_passing_keys { keys.last_swap() } else { LogIndex(0) };
+    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.max(swapped).0)
+}
+
+/// Returns the stamp of a key that has been missing since an entry.
+#[must_use]
+pub fn missing_stamp(since: LogIndex) -> LogIndex {
+    LogIndex(MISSING | since.0)
+}
+
+/// Whether a key has the expected version or stamp.
+pub(crate) fn has_version(keys: &dyn Keyspace, key: &[u8], expected: LogIndex) -> bool {
+    match keys.find(key) {
+        Some(found) => expected == found.version || expected == watch_stamp(keys, found.version),
+        None if expected.0 & MISSING == 0 => expected == LogIndex(0),
+        None => {
+            Rules::of(keys.cluster_version()).watch_detects_passing_keys
+                && !keys.may_have_existed(key, LogIndex(expected.0 & !MISSING))
+        }
+    }
 }

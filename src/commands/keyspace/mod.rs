@@ -226,6 +226,16 @@ pub trait Keyspace {
         self.database()
     }
 
+    /// Returns the last entry that has swapped the selected database, or 0.
+    fn last_swap(&self) -> LogIndex {
+        LogIndex(0)
+    }
+
+    /// Whether a key may have existed after the entry `since`, at which it was missing.
+    fn may_have_existed(&self, _key: &[u8], _since: LogIndex) -> bool {
+        true
+    }
+
     /// Reports the [work](kvorum_protocol::resp::Reply::work_left) of a long command, so that other
     /// clients get their turn before the next one.
     fn count_work(&self, _work: usize) {}
@@ -344,6 +354,9 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Removes a key; false when it does not exist.
     fn remove(&mut self, key: &[u8]) -> bool;
+
+    /// Reports a key that a script has created and removed again, which counts for `WATCH`.
+    fn note_transient(&mut self, _key: &[u8]) {}
 
     /// Removes all keys of a database.
     fn flush(&mut self, database: u8);

@@ -113,6 +113,8 @@ impl Keyspace for Transient<'_> {
         fn catalog() -> Option<Vec<u8>>;
         fn group() -> Option<&dyn ShardGroup>;
         fn key_set() -> u8;
+        fn last_swap() -> LogIndex;
+        fn may_have_existed(key: &[u8], since: LogIndex) -> bool;
         fn count_work(work: usize) -> ();
         fn evaluate(script: &Script<'_>, reply: &mut Vec<u8>) -> ();
         fn library(code: &[u8], reply: &mut Vec<u8>) -> Option<Library>;

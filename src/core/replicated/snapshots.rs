@@ -50,6 +50,7 @@ impl SnapshotWalk<'_> {
             state_hash: replicated.state.hash(),
             keys: replicated.state.store.len() as u64,
             metadata: replicated.state.metadata,
+            tombstones: replicated.state.store.tombstones.clone().unwrap_or_default(),
         })
     }
 

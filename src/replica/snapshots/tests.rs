@@ -2,6 +2,7 @@
 
 use kvorum_core::state::State;
 use kvorum_core::state::metadata::StateMetadata;
+use kvorum_core::state::store::Tombstones;
 use kvorum_core::{LogEnd, NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, MemberList, Op, Term};
 use kvorum_storage::snapshot::SnapshotError;
@@ -65,6 +66,7 @@ fn head(index: u64) -> SnapshotHead {
         terms: vec![(LogIndex(1), Term(1))],
         hash_seed: 1,
         metadata: StateMetadata::default(),
+        tombstones: Tombstones::default(),
         state_hash: 0,
         keys: 0,
     }

@@ -104,6 +104,8 @@ pub struct WriteOverlay<'a> {
     used: Cell<u8>,
     spares: &'a mut Spares,
     swaps: Vec<(u8, u8)>,
+    /// The changed keys that a flush has removed, each with the state's number of its database.
+    flushed_keys: Vec<(u8, Box<[u8]>)>,
     drops_indexes: bool,
     /// In order, each with its database.
     notifications: Vec<(u8, Notification)>,
@@ -137,6 +139,7 @@ impl<'a> WriteOverlay<'a> {
             used: Cell::new(database + 1),
             spares,
             swaps,
+            flushed_keys: Vec::new(),
             drops_indexes: false,
             notifications,
             version,
@@ -193,8 +196,10 @@ impl<'a> WriteOverlay<'a> {
                 state.flush(number);
             }
             pending.drain(|key, change| {
-                if !is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
-                    state.remove(key);
+                let is_removed = change.as_ref().is_none_or(|value| value.is_new);
+                let has_existed = !is_flushed && is_removed && state.remove(key);
+                if !has_existed && change.is_none() {
+                    state.note_transient(key);
                 }
                 let Some(Value { content, deadline, attributes, is_update, .. }) = change else {
                     return;
@@ -214,6 +219,10 @@ impl<'a> WriteOverlay<'a> {
                 }
                 self.spares.keep(value);
             });
+        }
+        for (db_index, key) in &self.flushed_keys {
+            state.select(*db_index);
+            state.note_transient(key);
         }
         self.swaps.iter().for_each(|(one, other)| state.swap(*one, *other));
         for (database, notification) in &self.notifications {
@@ -543,7 +552,7 @@ impl KeyspaceMut for WriteOverlay<'_> {
         self.revert_drafts(db_index);
         self.select(self.database);
         let pending = &mut self.changed[usize::from(db_index)];
-        pending.drain(|_, _| {});
+        pending.drain(|key, _| self.flushed_keys.push((db_index, key.into())));
         pending.is_flushed = true;
     }
 

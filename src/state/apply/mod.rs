@@ -28,7 +28,7 @@ use crate::outcome::{Applied, ApplyResult};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
 use crate::shards::{Route, route};
-use crate::store::{HashSecret, Store, tier};
+use crate::store::{HashSecret, Store, Tombstones, tier};
 
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
@@ -332,6 +332,9 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
                 !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
             parts.metadata.version = parts.metadata.version.max(version);
             parts.store.keeps_creation = true;
+            if parts.metadata.rules().watch_detects_passing_keys {
+                parts.store.tombstones.get_or_insert_with(|| Tombstones::after(index));
+            }
             tier::set_format(parts.store, parts.metadata.rules());
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
             if upgrades_locks {

@@ -433,6 +433,14 @@ impl Keyspace for KeyspaceWriter<'_> {
         self.db_index()
     }
 
+    fn last_swap(&self) -> LogIndex {
+        self.view().last_swap()
+    }
+
+    fn may_have_existed(&self, key: &[u8], since: LogIndex) -> bool {
+        self.view().may_have_existed(key, since)
+    }
+
     fn count_work(&self, work: usize) {
         self.scripts.count_work(work);
     }
@@ -553,6 +561,10 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         existed
     }
 
+    fn note_transient(&mut self, key: &[u8]) {
+        self.store.note_transient(self.db_index(), key);
+    }
+
     fn flush(&mut self, database: u8) {
         self.invalidate_imports();
         if database < DATABASES {
@@ -575,6 +587,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         self.invalidate_imports();
         self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
+        self.store.note_swap([one, other].map(|database| self.metadata.db_index(database)));
         for database in [one, other] {
             let db_index = self.metadata.db_index(database);
             if self.metadata.rules().has_consul {

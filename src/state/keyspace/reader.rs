@@ -230,6 +230,14 @@ impl Keyspace for KeyspaceReader<'_> {
         self.db_index()
     }
 
+    fn last_swap(&self) -> LogIndex {
+        settings::last_swap(self.store, self.db_index())
+    }
+
+    fn may_have_existed(&self, key: &[u8], since: LogIndex) -> bool {
+        self.store.may_have_existed(self.db_index(), key, since)
+    }
+
     fn count_work(&self, work: usize) {
         self.scripts.count_work(work);
     }

@@ -285,6 +285,7 @@ impl Store {
             self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
             self.tracking.tracker.take_if(|_| database < DATABASES);
             self.note_replaced(database);
+            self.leave_tombstones(database);
         }
     }
 }

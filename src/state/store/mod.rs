@@ -10,6 +10,8 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
+use std::cell::RefCell;
+
 use kvorum_collections::Kind;
 use kvorum_commands::DatabaseLimits;
 use kvorum_commands::keyspace::DataLimit;
@@ -38,6 +40,7 @@ pub use needed::{Wanted, needed_items};
 pub use scan::DatabaseView;
 pub use slots::{SlotState, Slots, slot_of};
 pub use table::{BUCKETS, Table};
+pub use tombstones::Tombstones;
 pub use usage::{Eviction, Measure, Usage};
 pub use walk::{Body, ColdItems, WalkSlice};
 pub(crate) use writes::{draft_splice, splice};
@@ -50,6 +53,7 @@ use order::Orders;
 use published::Published;
 use table::bucket_of;
 use walk::Walk;
+use watched_keys::WatchedKeys;
 use writes::Scratch;
 
 mod attributes;
@@ -84,8 +88,10 @@ mod size_class;
 mod slots;
 mod table;
 pub mod tier;
+mod tombstones;
 mod usage;
 mod walk;
+mod watched_keys;
 mod writes;
 
 /// All keys and values, with the log index that last changed each.
@@ -145,6 +151,10 @@ pub struct Store {
     pub(crate) journal: Journal,
     /// The messages that this leader has yet to pass on to the other groups.
     pub published: Published,
+    /// The recently removed keys, from cluster version 12 on.
+    pub tombstones: Option<Tombstones>,
+    /// The keys that the clients of this node `WATCH`.
+    pub(crate) watched_keys: RefCell<WatchedKeys>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -184,6 +194,8 @@ impl Store {
             tracking: Tracking::default(),
             journal: Journal::default(),
             published: Published::default(),
+            tombstones: None,
+            watched_keys: RefCell::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
@@ -453,6 +465,7 @@ impl Store {
         }
         if !self.databases.is_flushed(item) {
             self.databases[item.database()].subtract(item);
+            self.leave_tombstone(item.database(), item.key(), item.created());
             self.orders.set(hash, item, false);
             self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.remove(hash, item));
         }
@@ -474,6 +487,7 @@ impl Store {
         self.item_bytes += item.bytes();
         self.tier.iter_mut().for_each(|tier| tier.count(1, &item));
         self.databases[item.database()].add(&item);
+        self.watched_keys.get_mut().note_stored(item.database(), item.key(), self.clock.applied);
         self.orders.set(hash, &item, true);
         self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));
         if !item.is_string() {

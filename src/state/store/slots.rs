@@ -294,6 +294,7 @@ impl Store {
         };
         if states.as_ref().is_some_and(|states| (0..).zip(states).any(changes_owner)) {
             (0..DATABASES).for_each(|database| self.note_replaced(database));
+            self.note_new_owners();
         }
         let census =
             self.slots.sharding.take().map_or_else(Census::default, |before| before.census);

@@ -7,6 +7,7 @@ use kvorum_core::snapshot::{u32_at, u64_at};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use kvorum_core::state::store::BUCKETS;
+use kvorum_core::state::store::Tombstones;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, PIECE_BYTES_MAX};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
@@ -242,6 +243,9 @@ impl HeadBody {
         if has_metadata {
             head.metadata.encode(out);
         }
+        if head.metadata.rules().watch_detects_passing_keys {
+            head.tombstones.encode(out);
+        }
         head.encode(out);
     }
 
@@ -260,14 +264,18 @@ impl HeadBody {
             version => return Ok(HeadBody::Version(version)),
         };
         let cluster = ClusterId(u64_at(fields, 4));
-        let (metadata, head) = match version {
+        let (metadata, mut head) = match version {
             FORMAT_OF_OLDEST => (StateMetadata::default(), after),
             _ => {
                 let (metadata, head) = after.split_first_chunk().ok_or(DecodeError::Truncated)?;
                 (StateMetadata::decode(metadata)?, head)
             }
         };
-        let head = SnapshotHead { metadata, ..SnapshotHead::decode(head)? };
+        let tombstones = match metadata.rules().watch_detects_passing_keys {
+            true => Tombstones::decode(&mut head)?,
+            false => Tombstones::default(),
+        };
+        let head = SnapshotHead { metadata, tombstones, ..SnapshotHead::decode(head)? };
         Ok(HeadBody::Known(cluster, Box::new(head)))
     }
 }

@@ -125,6 +125,8 @@ pub fn load_with(
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
         return Err(corrupt(disk, &name, &last, fault));
     }
+    // This comes last, because loading the record counts as a change of the slots.
+    state.store.tombstones.iter_mut().for_each(|it| it.clone_from(&head.tombstones));
     state.store.keep_changes(LogIndex(0));
     Ok((head, state))
 }

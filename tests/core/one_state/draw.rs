@@ -4,6 +4,7 @@ use crate::support::consul::Writes;
 use kvorum::core::state::State;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::state::store::{HashSecret, Size};
+use kvorum_commands::missing_stamp;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
@@ -293,7 +294,12 @@ impl Draw {
             let (database, key, value) = (self.database(), self.key(), self.value());
             let place = state.metadata.places[usize::from(database)];
             let found = state.store.item(place, &key);
-            let expected = match self.rng.random_range(0..4) {
+            let expected = match self.rng.random_range(0..5) {
+                4 => {
+                    let since =
+                        state.store.applied().0.saturating_sub(self.rng.random_range(0..50));
+                    Expected::Version(missing_stamp(LogIndex(since)))
+                }
                 0 => Expected::Version(found.map_or(LogIndex(0), |item| item.version())),
                 1 => Expected::CreatedBy(found.map_or(LogIndex(0), |item| item.created())),
                 2 => Expected::Value(

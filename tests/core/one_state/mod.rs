@@ -52,6 +52,7 @@ struct Seen {
     hash: u64,
     sizes: [u64; 3],
     keys: Vec<Key>,
+    tombstones: Vec<u8>,
     /// The results of the indexes that a snapshot does not hold.
     etcd: (i64, kvorum_etcd::Stats),
 }
@@ -98,7 +99,9 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
             let sizes = [Size::Data, Size::Floor, Size::Memory]
                 .map(|size| state.store.databases.size(size));
             let etcd = (state.etcd().revision(), state.etcd().stats());
-            each(Seen { index, outcome, hash, sizes, keys, etcd }, &state.reply);
+            let mut tombstones = Vec::new();
+            state.store.tombstones.iter().for_each(|it| it.encode(&mut tombstones));
+            each(Seen { index, outcome, hash, sizes, keys, tombstones, etcd }, &state.reply);
             ControlFlow::Continue(())
         },
     );

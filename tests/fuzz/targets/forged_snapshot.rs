@@ -11,7 +11,7 @@ use kvorum_core::state::State;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::Session;
-use kvorum_core::state::store::EncodedItem;
+use kvorum_core::state::store::{EncodedItem, Tombstones};
 use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_fuzz::{bounded, choice, decoder_bytes};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList, NodeId, Term};
@@ -82,6 +82,7 @@ fn head(keys: u64, state_hash: u64) -> SnapshotHead {
         terms: vec![(LogIndex(1), Term(2))],
         hash_seed: 5,
         metadata: StateMetadata::default(),
+        tombstones: Tombstones::default(),
         state_hash,
         keys,
     }

@@ -2,8 +2,8 @@
 
 use kvorum_commands::keyspace::{Keyspace, KeyspaceMut};
 use kvorum_commands::{
-    Action, ConnectionState, PlainCommand, dispatch, execute, run, run_read, run_read_transaction,
-    run_transaction,
+    Action, ConnectionState, PlainCommand, WatchToken, dispatch, execute, run, run_read,
+    run_read_transaction, run_transaction,
 };
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, WRONG_TYPE, encode};
 use kvorum_protocol::{
@@ -53,7 +53,7 @@ impl Node {
             Action::Request { request, shape } => {
                 let version = self.session.version();
                 if shape == Shape::Watch {
-                    self.session.watch(0, args);
+                    self.session.watch(0, args, |_, _| WatchToken::default());
                 }
                 let mut buffer = Vec::new();
                 let response = execute_request(&mut self.model, &request, &mut buffer);

@@ -432,6 +432,7 @@ impl RespFrontend {
         let refusal = refusal.as_ref();
         if self.state.is_in_transaction() {
             self.limit_transaction(client, turn);
+            self.stamp_missing_keys(turn, args);
             if self.state.awaited_watch().is_some() {
                 self.pin_watches(client, turn, args);
             }

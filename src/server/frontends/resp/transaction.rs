@@ -95,6 +95,13 @@ impl RespFrontend {
         });
     }
 
+    /// Before an `EXEC`, brings the checks of its missing keys up to the applied index.
+    pub(super) fn stamp_missing_keys(&mut self, turn: &TurnContext<'_>, args: Arguments<'_>) {
+        if args.get(0).eq_ignore_ascii_case(b"EXEC") {
+            self.state.stamp_missing_keys(|missing| turn.node.state().stamp_of_missing(missing));
+        }
+    }
+
     /// Lets an `EXEC` go ahead of the replies to its `WATCH` commands, if these and the reads after
     /// them can execute right before its entry. No other write can then come between them.
     #[cold]
@@ -134,7 +141,7 @@ impl RespFrontend {
             (self.reply_version(), self.replies.next_tag(), self.state.command());
         let (mut open, mut is_deferred) = (None, false);
         if shape == Shape::Watch {
-            self.state.watch(tag, args);
+            self.state.watch(tag, args, |database, key| turn.node.state().track_key(database, key));
         } else if !self.state.local_commands().is_empty() {
             is_deferred = self.may_defer_queued(client, turn);
             if !is_deferred && !self.replies.is_empty() {
