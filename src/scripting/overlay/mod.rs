@@ -106,6 +106,8 @@ pub struct WriteOverlay<'a> {
     swaps: Vec<(u8, u8)>,
     /// The changed keys that a flush has removed, each with the state's number of its database.
     flushed_keys: Vec<(u8, Box<[u8]>)>,
+    /// The keys that were stored with an expiry time in the past, each with its database.
+    expired_keys: Vec<(u8, Box<[u8]>)>,
     drops_indexes: bool,
     /// In order, each with its database.
     notifications: Vec<(u8, Notification)>,
@@ -140,6 +142,7 @@ impl<'a> WriteOverlay<'a> {
             spares,
             swaps,
             flushed_keys: Vec::new(),
+            expired_keys: Vec::new(),
             drops_indexes: false,
             notifications,
             version,
@@ -235,6 +238,12 @@ impl<'a> WriteOverlay<'a> {
                 }
             }
         }
+        for (database, key) in &self.expired_keys {
+            state.select(*database);
+            if state.of(*database).find(key).is_none() {
+                state.notify(Class::Expired, "expired", key);
+            }
+        }
     }
 
     /// Reverts the drafts of one of the state's databases, which may leave it selected.
@@ -275,6 +284,19 @@ impl<'a> WriteOverlay<'a> {
         (slot, metadata)
     }
 
+    /// Whether a key with this expiry time does not exist.
+    fn has_passed(&self, deadline: Option<LogTimeMs>) -> bool {
+        deadline.is_some_and(|deadline| deadline <= self.state.expiry_time())
+            && Rules::of(self.cluster_version()).scripts_drop_expired_keys
+    }
+
+    /// Removes a key in place of a write with an expiry time in the past.
+    fn expire(&mut self, key: &[u8]) {
+        self.remove(key);
+        self.hold(CHANGE_BYTES + 3 * key.len(), 0);
+        self.expired_keys.push((self.database, key.into()));
+    }
+
     /// Records a new value.
     fn store(
         &mut self,
@@ -283,6 +305,9 @@ impl<'a> WriteOverlay<'a> {
         deadline: Option<LogTimeMs>,
         attributes: Attributes,
     ) {
+        if self.has_passed(deadline) {
+            return self.expire(key);
+        }
         let (located, bytes) = (self.locate(key), value.as_ref().size());
         self.change(key, located, Some((Content::Owned(value), bytes, deadline, attributes)));
     }
