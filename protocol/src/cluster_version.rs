@@ -286,7 +286,8 @@ rules! {
         drops_truncated_segments,
     }
     RELEASE_0_1_6 {
-        /// `EXEC` fails if a watched key was missing, and has been created and deleted since.
+        /// `EXEC` fails if a watched key was missing, and has been created and deleted since, or if
+        /// a `SWAPDB` has been reverted.
         watch_detects_passing_keys,
         /// A key that a script stores with an expiry time in the past does not exist.
         scripts_drop_expired_keys,
@@ -357,7 +358,11 @@ pub fn features_above(held: u16) -> String {
              XREAD, XREADGROUP and ZSCAN, \
              elements over 16 MiB, INFO and WAIT in scripts",
         ),
-        (RELEASE_0_1_6, "WATCH of a key that is created and deleted again"),
+        (
+            RELEASE_0_1_6,
+            "the full check of WATCH for a missing key, the expiry of a key that a script stores with \
+             a past time, the leader's time at learners and at followers of more than three voters",
+        ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

@@ -166,7 +166,9 @@ impl Local {
             self.events.record(term, EventKind::WritesMayBeLost(last), EventReason::PowerFailure);
         }
         let count = repaired.try_into().unwrap_or(u32::MAX);
-        let gap = self.log.skip(term, self.config.unsynced_entries_max.saturating_add(count));
+        // A watch may start at the last index of the gap, so that one must never have been issued.
+        let count = self.config.unsynced_entries_max.saturating_add(count).saturating_add(1);
+        let gap = self.log.skip(term, count);
         self.keep_record(gap);
     }
 
