@@ -360,8 +360,8 @@ pub fn features_above(held: u16) -> String {
         ),
         (
             RELEASE_0_1_6,
-            "the full check of WATCH for a missing key, the expiry of a key that a script stores with \
-             a past time, the leader's time at learners and at followers of more than three voters",
+            "the full check of WATCH for a missing key, the expiry of a key that a script stores \
+             with a past time, the leader's time at all members",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

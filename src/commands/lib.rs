@@ -68,7 +68,7 @@ pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
-pub use classify::replies::returns_value;
+pub use classify::replies::Returned;
 pub use classify::values::each_needed_value;
 pub use classify::{counts_as_write, each_read_key};
 pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_script};
@@ -127,6 +127,6 @@ pub use table::acl;
 pub use table::plain::PlainCommand;
 pub use table::spelled::{Spelled, command_of};
 pub use table::{
-    administers, cluster_version_of, data_commands, first_key, is_command, is_valid_call,
-    likely_element, reports_leader, reports_memory, role_of,
+    cluster_version_of, data_commands, first_key, is_command, is_valid_call, likely_element,
+    reports_leader, reports_memory, role_of,
 };

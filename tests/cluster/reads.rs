@@ -69,7 +69,7 @@ fn exec_is_aborted_after_a_watch_without_a_leader_unless_that_is_repeated() {
 }
 
 #[test]
-fn a_blocking_pop_follows_its_connections_writes_into_the_log_and_sees_them() {
+fn a_blocking_pop_waits_for_its_connections_writes_and_sees_them() {
     let flags = ["--election-timeout-ms", "4000", "--quorum-timeout-ms", "60000"];
     let cluster = Cluster::start_with(3, 0, &flags);
     let (leader, followers) = (cluster.leader(), cluster.followers());
@@ -82,7 +82,7 @@ fn a_blocking_pop_follows_its_connections_writes_into_the_log_and_sees_them() {
         for line in [write, "BLPOP jobs 0", "ECHO end"] {
             client.send(&Vec::from_iter(line.split(' ')));
         }
-        until("the write and the pop are in the log", || (last() == before + 2).then_some(()));
+        until("only the write is in the log", || (last() == before + 1).then_some(()));
         followers.iter().for_each(|id| cluster.resume(*id));
         assert_eq!(client.next(), reply);
         if job == "c" {

@@ -46,6 +46,22 @@ fn a_cache_takes_a_pipeline_of_growing_commands_within_its_limit() {
 }
 
 #[test]
+fn the_doctor_does_not_count_the_index_of_a_listing() {
+    let server = Server::start(&["--memory-max=8mb"]);
+    let mut client = Resp::connect(server.address());
+    let writes = Vec::from_iter((0..5000).map(|n| format!("SET {n:0100} v")));
+    client.pipeline(&Vec::from_iter(writes.iter().map(String::as_str)));
+    let used = |client: &mut Resp| {
+        let report = ask(client, &["MEMORY", "DOCTOR"]);
+        report.split(' ').nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let before = used(&mut client);
+    ask(&mut client, &["LIST", "0", "LIMIT", "1"]);
+    assert!(!ask(&mut client, &["INFO", "memory"]).contains("used_memory_key_indexes:0"));
+    assert!(used(&mut client) < before + 100_000);
+}
+
+#[test]
 fn scripts_follow_the_rules_of_redis_when_the_memory_is_full() {
     let server = Server::start(&[]);
     let client = &mut Resp::connect(server.address());

@@ -237,12 +237,15 @@ fn memory_stats(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
 }
 
 fn memory_doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    let (used, most) = (context.facts.stats.used_memory, context.facts.server.memory_max);
-    context.reply.verbatim(&match most {
+    // As in the limit, buffers and the indexes of key names do not count.
+    let overhead = context.facts.stats.buffer_memory + (context.facts.resources)().key_index_bytes;
+    let used = context.facts.stats.used_memory.saturating_sub(overhead);
+    context.reply.verbatim(&match context.facts.server.memory_max {
         None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),
         Some(most) if used / 9 >= most / 10 => format!(
-            "{used} of {most} bytes (--memory-max) are used: writes that need room will be refused \
-             soon. Delete keys, drop search indexes, or restart this node with a larger limit.\n"
+            "{used} of {most} bytes (--memory-max) are used. At the limit, keys are evicted or \
+             writes are refused. Delete keys, drop search indexes, or raise the limit with CONFIG \
+             SET maxmemory.\n"
         ),
         Some(most) => format!("{used} of {most} bytes (--memory-max) are used.\n"),
     });

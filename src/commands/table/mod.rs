@@ -331,12 +331,6 @@ pub fn reports_leader(args: Arguments<'_>) -> bool {
     resolve(args).is_ok_and(|row| row.about.role == Role::ReportsLeader)
 }
 
-/// Whether a command is for administrators, such as `CONFIG` and `CLIENT KILL`.
-#[must_use]
-pub fn administers(args: Arguments<'_>) -> bool {
-    resolve(args).is_ok_and(|row| row.has(Flag::Admin))
-}
-
 /// Whether the command reports the size of the data and the process: `INFO` or `MEMORY`.
 #[must_use]
 pub fn reports_memory(args: Arguments<'_>) -> bool {

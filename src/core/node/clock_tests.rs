@@ -86,6 +86,14 @@ impl World {
                     self.nodes[other].receive(&now, from, message).unwrap();
                 }
             }
+            for (to, frame) in out.controls.drain(..) {
+                let other = usize::from(to.0) - 1;
+                if self.is_up[other] {
+                    let now = self.now(other);
+                    let from = NodeId(u16::try_from(at + 1).unwrap());
+                    self.nodes[other].receive_control(&now, from, frame);
+                }
+            }
         }
     }
 
@@ -248,5 +256,22 @@ fn only_clocks_that_count_are_reported() {
         world.pass(2);
         assert_eq!(world.nodes[0].take_clock_jump().is_some(), is_reported, "{voters} voters");
         assert_eq!(world.nodes[0].take_clock_jump(), None);
+    }
+}
+
+#[test]
+fn every_member_reads_at_the_time_of_the_leader_also_after_a_correction() {
+    for offsets_ms in [&[0, -DAY_MS][..], &[0, -DAY_MS, 0], &[0, -DAY_MS, 0, DAY_MS, 0]] {
+        let mut world = World::new(offsets_ms);
+        world.elect(0);
+        for jump_ms in [0, DAY_MS, -DAY_MS] {
+            world.offsets_ms.iter_mut().for_each(|offset| *offset += jump_ms);
+            world.pass(1000);
+            let expected = world.now(0).wall_ms;
+            for node in &world.nodes {
+                let time = node.state().read_time.0;
+                assert!(time.abs_diff(expected) <= SLACK_MS, "{offsets_ms:?}, {jump_ms}: {time}");
+            }
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The interface for client requests.
 
 use kvorum_protocol::Quorum;
-use kvorum_protocol::command::CallBuilder;
+use kvorum_protocol::command::{Call, CallBuilder};
 use kvorum_protocol::{Command, Copies, LogIndex, Read, Request};
 use kvorum_state::store::{Item, KeyHash};
 
@@ -9,10 +9,10 @@ use crate::node::Node;
 use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
-use crate::replicated::limits::admission::is_at_limit;
+use crate::replicated::limits::admission::may_be_refused;
 use crate::requests::admission::write_capacity_bytes;
 use crate::requests::authorization::Principal;
-use crate::requests::lookup::{as_string, value_bytes};
+use crate::requests::lookup::{as_string, returned_bytes};
 use crate::requests::replica_wait::Wait;
 use crate::time::{Instant, Now};
 
@@ -75,16 +75,17 @@ impl Node {
         !self.raft().membership().is_alone() && self.leader().is_some()
     }
 
-    /// Whether a write finds no space under a limit on the applied state, and eviction cannot help.
+    /// Whether a limit may refuse a write on the applied state.
+    #[inline]
     #[must_use]
-    pub fn is_at_limit(&self, command: &Command<'_>) -> bool {
-        is_at_limit(&self.replicated, command)
+    pub fn may_refuse(&self, command: &Command<'_>) -> bool {
+        self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
     }
 
-    /// Estimates the size of the stored values that a request would return now.
+    /// Estimates the size of the stored values that a call would return now.
     #[must_use]
-    pub fn value_bytes(&self, read: &Read<'_>) -> usize {
-        value_bytes(self.state(), read)
+    pub fn returned_bytes(&self, call: Call<'_>) -> Option<usize> {
+        returned_bytes(self.state(), call)
     }
 
     /// Returns the last user change for which this node has held writes as the leader, or 0.

@@ -13,8 +13,8 @@
 //! One or two voters cannot outvote a wrong clock. They use the leader's, and report its jumps to
 //! the shell.
 //!
-//! The other members lack the clocks of a majority, so the leader sends them its log time, with its
-//! heartbeats and with each read index. They extrapolate it for their reads and dry runs.
+//! Only the leader receives the clocks of a majority. It sends its log time to the other members
+//! with its heartbeats and with each read index, and they extrapolate it for reads and dry runs.
 //!
 //! Voters of older releases do not send their clocks. As long as they may be a majority, log time
 //! follows the leader's clock, and stands still while that clock is behind it.
@@ -140,13 +140,6 @@ impl Clocks {
             Some((_, before)) => *before = reading,
             None => self.others.push((from, reading)),
         }
-    }
-
-    /// Records the leader's log time. A frame that was delayed does not set the time back.
-    fn follow(&mut self, LeaderTime { term, time }: LeaderTime, now: Instant) {
-        let earlier = self.of_leader.filter(|(known, _)| *known == term);
-        let reached = earlier.map_or(0, |(_, reading)| reading.slowly_to(now));
-        self.of_leader = Some((term, Reading { ms: time.0.max(reached), at: now }));
     }
 
     /// Returns the log time for the batch after one with time `last`, using the time that `count`
@@ -336,7 +329,7 @@ impl Raft {
 
     /// Whether [`log_time`](Raft::log_time) advances as it does on the leader. Without the leader's
     /// time, that needs the clocks of a majority.
-    pub(crate) fn knows_log_time(&self) -> bool {
+    pub(crate) fn has_current_time(&self) -> bool {
         let local = &self.local;
         let voters = local.election.voters();
         let count = majority(voters.len());
@@ -355,7 +348,8 @@ impl Raft {
     pub(crate) fn receive_log_time(&mut self, now: &Now, from: NodeId, frame: LeaderTime) {
         let Local { election, clocks, .. } = &mut self.local;
         if frame.term == election.term() && election.leader() == Some(from) {
-            clocks.follow(frame, now.monotonic);
+            // The time may go back: the leader's clock may have been corrected before any entry.
+            clocks.of_leader = Some((frame.term, Reading { ms: frame.time.0, at: now.monotonic }));
         }
     }
 }

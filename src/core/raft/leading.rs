@@ -392,10 +392,10 @@ impl Raft {
         }
         self.local.policy.synced_commit = self.local.policy.synced_commit.max(synced);
         if held > self.local.log.committed() {
+            self.local.log.commit(held);
             if held > synced {
                 leading.assert_unsynced_commit(&self.local, synced, held);
             }
-            self.local.log.commit(held);
             if self.local.settle_members()
                 && let Some(leading) = &mut self.leading
             {

@@ -228,8 +228,9 @@ impl Leading {
             index.0 - synced.0 <= u64::from(local.config.unsynced_entries_max),
             "rule 3: entry {index} is within the bound after entry {synced}"
         );
+        let mut learners = self.members.iter().filter(|member| !member.is_voter);
         assert!(
-            local.policy.synced_commit < index,
+            learners.all(|learner| local.commit_for(learner.id) < index),
             "rule 4: a learner does not commit entry {index} before a majority has synced it"
         );
     }

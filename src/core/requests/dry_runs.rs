@@ -6,7 +6,8 @@
 //! time, and never correctness. The only voter needs no barrier, and answers at once.
 //!
 //! An undecided write is the only pending request of its connection, which the shell pauses until
-//! the reply. So these writes need no order. Neither do those of an internal connection.
+//! the reply. So these writes need no order. An internal connection may have several, because its
+//! requests come from different clients.
 //!
 //! A write of a session is always logged: its retry could find nothing, and the delayed original
 //! then pop a job.
@@ -25,7 +26,7 @@ use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo};
 use crate::raft::majority;
 use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
-use crate::replicated::limits::admission::may_be_refused;
+use crate::replicated::limits::admission::{may_be_refused, may_be_refused_by_leader};
 use crate::requests::Requests;
 use crate::requests::authorization::Principal;
 use crate::requests::forwarding::empty_read;
@@ -126,8 +127,9 @@ fn evaluate(
         || principal.is_some_and(|it| it.users != replicated.users_print())
         || shards.checks_slots(replicated) && !shards.is_serving(replicated)
         || version != NEWEST && cluster_version_of(&command.op) > version
-        || to.is_some() && !replicated.raft.knows_log_time()
-        || may_be_refused(replicated, command);
+        || to.is_some() && !replicated.raft.has_current_time()
+        || may_be_refused(replicated, command)
+        || may_be_refused_by_leader(replicated, command);
     if needs_entry {
         return None;
     }

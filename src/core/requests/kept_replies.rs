@@ -5,17 +5,10 @@ use std::collections::BTreeMap;
 use kvorum_protocol::LogIndex;
 
 use crate::output::Answer;
-use crate::refusal::Refusal;
 
-/// No further long reply is kept beyond this total. While a voter is down, all these writes wait
-/// for their timeout.
+/// From this total on, further writes with such a quorum wait. A reply is never dropped, because it
+/// may be the only copy of a popped value.
 pub(super) const KEPT_BYTES_SOFT: usize = 32 << 20;
-
-/// A shorter reply is always kept, because the pending writes are limited too.
-pub(super) const LONG_BYTES_MIN: usize = 4 << 10;
-
-/// The answer to a write whose reply is dropped. Its write quorum is not reached, and it is applied.
-pub(super) const DROPPED: Answer = Answer::Refused(Refusal::QuorumTimeout);
 
 /// The kept replies of a leader.
 #[derive(Default)]
@@ -28,12 +21,14 @@ pub(crate) struct KeptReplies {
 impl KeptReplies {
     /// Keeps the reply of the write at `index`, and returns the answer that stands in for it.
     pub(crate) fn keep(&mut self, index: LogIndex, version: LogIndex, reply: Vec<u8>) -> Answer {
-        if reply.len() >= LONG_BYTES_MIN && self.bytes >= KEPT_BYTES_SOFT {
-            return DROPPED;
-        }
         self.bytes += reply.len();
         self.replies.insert(index, (version, reply));
         Answer::KeptReply { index }
+    }
+
+    /// Whether a write that would keep its reply must wait.
+    pub(crate) fn are_full(&self) -> bool {
+        self.bytes >= KEPT_BYTES_SOFT
     }
 
     /// Moves a kept reply to `values`, and returns the answer that refers to it. Returns any other

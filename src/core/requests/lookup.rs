@@ -1,7 +1,8 @@
 //! Executes reads against the state.
 
 use kvorum_collections::Kind;
-use kvorum_commands::{run_long_read, run_read_transaction};
+use kvorum_commands::{Returned, run_long_read, run_read_transaction};
+use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{KeyList, LogIndex, Read, Request, Response, ValueList, ValueListBuilder};
@@ -49,14 +50,29 @@ fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
     Ok(found.map_or(0, |item| item.value_len() as u64))
 }
 
-/// Returns the length of a string, or the mean size of the elements of a large collection.
-fn returned_bytes(item: &Item) -> usize {
-    match item.form().kind() {
-        None => item.value_len(),
-        Some(Kind::Json | Kind::Bloom) => 0,
-        Some(_) if item.is_cold() || item.large().is_none() => 0,
-        Some(_) => item.collection().map_or(0, |it| item.bytes() / it.len().max(1)),
+/// Estimates the size of a part of an item's value. Elements count with their mean size.
+fn bytes_of(item: &Item, part: Returned) -> usize {
+    match (item.form().kind(), part) {
+        (None, _) => item.value_len(),
+        (Some(Kind::Json | Kind::Bloom), _) => 0,
+        (Some(_), Returned::Elements(count)) if !item.is_cold() && item.large().is_some() => {
+            let elements = item.collection().map_or(1, |it| it.len().max(1));
+            item.bytes() / elements * count.min(elements)
+        }
+        (Some(_), Returned::Elements(_)) => 0,
+        (Some(_), Returned::All) => item.bytes(),
     }
+}
+
+/// Estimates the size of the values that a call returns, by treating every argument as a key. This
+/// must not count as a use of the keys.
+fn bytes_of_keys(state: &State, call: Call<'_>, part: Returned) -> usize {
+    state.items(call.database(), call.iter().skip(1)).map(|item| bytes_of(item, part)).sum()
+}
+
+/// Returns the size of the stored values in the reply to a call of a write, if it has any.
+pub fn returned_bytes(state: &State, call: Call<'_>) -> Option<usize> {
+    Returned::by(call).map(|part| bytes_of_keys(state, call, part))
 }
 
 /// Returns the size of the values that a read would return.
@@ -69,14 +85,10 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
         Read::Get(key) => len(hashed(key)),
         Read::GetMany(keys) => table.prefetched(keys.iter().map(hashed)).map(len).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        // Estimate by treating every argument as a key. This must not count as a use of the keys.
-        Read::Call(call) => {
-            let db_index = state.metadata.db_index(call.database());
-            let found = call.iter().skip(1).filter_map(|key| state.store.item(db_index, key));
-            found.map(returned_bytes).sum()
-        }
+        Read::Call(call) => bytes_of_keys(state, *call, Returned::Elements(1)),
         Read::Transaction(transaction) => {
-            transaction.calls(true).map(|call| value_bytes(state, &Read::Call(call))).sum()
+            let part = |call| Returned::by(call).unwrap_or(Returned::Elements(1));
+            transaction.calls(true).map(|call| bytes_of_keys(state, call, part(call))).sum()
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::delays::Delay;
 use crate::legacy::forwards::NOBODY;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Reply, ReplyTo};
+use crate::raft::Needed;
 use crate::refusal::{NotAdmitted, Refusal};
 use crate::replicated::ReplicatedState;
 use crate::replicated::limits::admission::Sender;
@@ -92,6 +93,9 @@ impl Requests {
         }
         if to.forwards && !self.forwarding.is_idle() {
             return replicated.delay(Delay::LeaderChange);
+        }
+        if needed != Needed::Majority && self.kept_replies.are_full() {
+            return replicated.delay(Delay::Replication);
         }
         let is_legacy = to.connection == NOBODY.connection;
         let sender = if is_legacy { Sender::Legacy } else { Sender::Client };

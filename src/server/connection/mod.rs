@@ -453,7 +453,7 @@ impl Connection {
 
     /// Records the index of the client's forwarded write. It replaces an index that the write had
     /// under an earlier leader.
-    pub fn note_write_indexes_write(&mut self, index: LogIndex) {
+    pub fn note_forwarded_write(&mut self, index: LogIndex) {
         self.client.last_write = index;
         self.client.awaits_unlogged_write = false;
     }

@@ -159,7 +159,7 @@ impl Trackers {
     }
 
     /// Records a forwarded write that was just applied, if its connection has set `NOLOOP`.
-    pub fn note_write_indexes_write(&mut self, connection: u64, version: LogIndex, term: Term) {
+    pub fn note_forwarded_write(&mut self, connection: u64, version: LogIndex, term: Term) {
         if self.trackers.get(&connection).is_some_and(|tracker| tracker.tracking.skips_own) {
             self.push_own_write(OwnWrite { version, term, connection, is_forwarded: true });
         }

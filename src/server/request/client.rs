@@ -34,8 +34,6 @@ pub struct ClientState {
     pub last_unlogged_write: LogIndex,
     /// Whether its only pending request is a write that may be answered without an entry.
     pub awaits_unlogged_write: bool,
-    /// Whether it has sent a write at a limit that may free space, and may still be pending.
-    pub(super) may_free_space: bool,
     /// The largest value among its unapplied writes, as of the last check.
     pub(super) unapplied_value_bytes: usize,
     /// Estimated reply bytes of its waiting requests. Reset when nothing waits.
@@ -97,7 +95,6 @@ impl ClientState {
             last_write: LogIndex(0),
             last_unlogged_write: LogIndex(0),
             awaits_unlogged_write: false,
-            may_free_space: false,
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
             window: Window::new(),

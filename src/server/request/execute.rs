@@ -5,13 +5,12 @@
 use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, uses_leases};
-use kvorum_commands::{CommandNumber, ExportCommand, MemoryNeed, drops_index, returns_value};
+use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
-use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
@@ -141,13 +140,14 @@ impl ClientState {
     /// connection then pauses before their replies can exceed its buffer.
     #[inline(never)]
     fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
-        let unapplied_bytes = self.largest_unapplied_value(turn);
-        let bytes = |call| turn.node.value_bytes(&Read::Call(call));
+        // The values of earlier writes are not in the state yet. Those of this one are bounded by
+        // its request.
+        let largest = self.largest_unapplied_value(turn);
+        let unapplied_bytes = if largest > op.value_bytes() { largest } else { 0 };
+        let bytes = |call| turn.node.returned_bytes(call).map_or(0, |it| it + unapplied_bytes);
         self.waiting_bytes += match *op {
-            Op::Call(call) if returns_value(call) => bytes(call) + unapplied_bytes,
-            Op::Transaction(all) => {
-                all.calls(true).filter(|it| returns_value(*it)).map(bytes).sum()
-            }
+            Op::Call(call) => bytes(call),
+            Op::Transaction(all) => all.calls(true).map(bytes).sum(),
             _ => 0,
         };
     }
@@ -449,8 +449,9 @@ impl ClientState {
         command: &Command<'_>,
         options: &RequestOptions,
     ) -> Result<Execution, Response<'t>> {
-        if turn.node.replicated().gauges().are_checked()
-            && self.awaits_freed_space(turn, command, options.timeout)
+        // An earlier write of the pipeline may free the space for this one.
+        if turn.node.may_refuse(command)
+            && self.await_own_writes(turn, options.timeout) == Ok(false)
         {
             return Ok(Execution::Later);
         }
@@ -496,27 +497,6 @@ impl ClientState {
             }
             refusal => self.refused(turn, refusal),
         })
-    }
-
-    /// Whether a write at a limit must wait, because an earlier write of its pipeline may free the
-    /// space for it.
-    #[inline(never)]
-    fn awaits_freed_space(
-        &mut self,
-        turn: &TurnContext<'_>,
-        command: &Command<'_>,
-        timeout: Option<Duration>,
-    ) -> bool {
-        if !turn.node.is_at_limit(command) {
-            return false;
-        }
-        if MemoryNeed::of(&command.op, NEWEST, None) < MemoryNeed::Script {
-            self.may_free_space = true;
-            return false;
-        }
-        self.may_free_space =
-            self.may_free_space && self.await_own_writes(turn, timeout) == Ok(false);
-        self.may_free_space
     }
 
     /// Returns the quorum and the timeout of a write.

@@ -1,9 +1,11 @@
 //! Makes a request see the users and the settings that were changed before it was sent.
 //!
 //! A node checks permissions against its applied users, and another member may have answered a
-//! later change already. Reads and writes that pass are checked again on a current state. So only a
-//! denial, and a command that administers the node, wait for a read barrier. One barrier covers all
-//! the input that the connection has buffered.
+//! later change already. So a denial waits for a read barrier, and so does `CONFIG`. One barrier
+//! covers all the input that the connection has buffered.
+//!
+//! A permitted read or write needs none, because it is checked again on a current state. The other
+//! commands concern only this node, and must also work while it lags.
 
 use super::client::ClientState;
 use super::turn::TurnContext;
@@ -12,7 +14,7 @@ use crate::auth::{Digest, Ticket};
 /// The state of that barrier, for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// None has begun since the input arrived.
+    /// No barrier has begun since the input arrived.
     Unknown,
     /// The connection is woken when it ends.
     Awaited,

@@ -46,6 +46,7 @@ const STEPS: &[&str] = &[
     "SETRANGE large:1 5000000 x,SETRANGE large:2 5000000 x,SET K V NX",
     "DEL large:V,SET K V NX",
     "DEL large:1 large:2",
+    "EVAL return(redis.call('DEL','large:1')) 0,SET K V",
 ];
 
 /// How a client sends its commands.
@@ -76,6 +77,10 @@ fn draw(seed: u64) -> Vec<Vec<String>> {
                 });
                 pipeline.push(Vec::from_iter(words).join(" "));
             }
+            // A plain `SET` counts a pending `SETRANGE` only with the size of its request.
+            if pipeline.iter().any(|line| line.starts_with("SETRANGE")) {
+                break;
+            }
         }
     }
     pipelines
@@ -95,11 +100,11 @@ fn send(client: &mut Resp, mode: Mode, lines: &[&str]) -> Vec<String> {
 }
 
 /// Runs the commands on an empty database. Returns their replies, and then the events.
-fn run(address: &str, mode: Mode, pipelines: &[Vec<String>]) -> Vec<String> {
+fn run(address: &str, database: u64, mode: Mode, pipelines: &[Vec<String>]) -> Vec<String> {
     let [mut client, mut listener] = [(); 2].map(|()| Resp::connect(address));
-    // Unlike in database 0, a plain `SET` is checked against the limit when it is applied.
-    assert_eq!(client.pipeline(&["SELECT 1", "FLUSHDB SYNC"]).concat(), "+OK +OK ");
-    ask(&mut listener, "PSUBSCRIBE __keyspace@1__:* end");
+    let select = format!("SELECT {database}");
+    assert_eq!(client.pipeline(&["FLUSHALL SYNC", &select]).concat(), "+OK +OK ");
+    ask(&mut listener, &format!("PSUBSCRIBE __keyspace@{database}__:* end"));
     listener.next();
     let mut results = Vec::new();
     // Versions are log indexes, so only their equalities can be compared.
@@ -128,6 +133,7 @@ fn while_busy(cluster: &Cluster, work: impl FnOnce()) {
         let _done = SetOnDrop(&is_done);
         for id in cluster.running() {
             let mut client = Resp::connect(cluster.address(id));
+            ask(&mut client, "SELECT 2");
             let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) {
@@ -142,14 +148,17 @@ fn while_busy(cluster: &Cluster, work: impl FnOnce()) {
 fn compare(member: Member) {
     let (cluster, id) = member.start(&FLAGS);
     let mut has_refusal = false;
-    for seed in 0..2 {
-        let pipelines = draw(seed + 2 * member as u64);
+    // Database 0 has its own entries for `SET` and `DEL`.
+    for database in 0..2 {
+        let seed = database + 2 * member as u64;
+        let pipelines = draw(seed);
         let before = last_index(&cluster);
-        let expected = run(cluster.address(cluster.leader()), Mode::WithoutShortcuts, &pipelines);
+        let expected =
+            run(cluster.address(cluster.leader()), database, Mode::WithoutShortcuts, &pipelines);
         let entries = last_index(&cluster) - before;
         has_refusal |= expected.iter().any(|it| it.contains("OOM"));
         let check = |mode, load| {
-            let results = run(cluster.address(id), mode, &pipelines);
+            let results = run(cluster.address(id), database, mode, &pipelines);
             let at = (0..).find(|at| results.get(*at) != expected.get(*at) || *at > expected.len());
             let shown = |all: &[String]| {
                 all.iter().skip(at.unwrap().saturating_sub(8)).take(9).cloned().collect::<Vec<_>>()
@@ -199,6 +208,30 @@ mod long {
     #[test]
     fn at_a_learner() {
         compare(Member::Learner);
+    }
+
+    #[test]
+    fn a_large_write_gets_the_space_that_its_pipeline_has_freed() {
+        for member in [Member::OnlyVoter, Member::FollowerOfThree] {
+            let (cluster, id) = member.start(&FLAGS);
+            let mut client = Resp::connect(cluster.address(id));
+            let write = format!("SET new {}", "x".repeat(2 << 20));
+            for _ in 0..5 {
+                assert_eq!(client.pipeline(&["DEL new", "SETRANGE old 7000000 x"])[1], ":7000001 ");
+                assert_eq!(client.pipeline(&["DEL old", &write]).concat(), ":1 +OK ", "{member:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_long_reply_is_lost_while_it_waits_for_all_voters() {
+        for member in [Member::Leader, Member::FollowerOfThree] {
+            let (cluster, id) = member.start(&["--write-quorum=all"]);
+            let mut client = Resp::connect(cluster.address(id));
+            ask(&mut client, "SETRANGE page 1000000 x");
+            let replies = client.pipeline(&["EVAL return(redis.call('GETEX','page')) 0"; 50]);
+            assert!(replies.iter().all(|reply| reply.starts_with("$1000001 ")), "{member:?}");
+        }
     }
 
     #[test]

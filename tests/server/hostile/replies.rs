@@ -38,11 +38,23 @@ mod long {
             "LMOVE list list LEFT RIGHT",
             "INCR n|HGET hash field",
             "MULTI|INCR n|GET page|EXEC",
+            "MULTI|INCR n|HGETALL hash|EXEC",
+            "MULTI|INCR n|LRANGE list 0 -1|EXEC",
         ] {
             send_all(&mut client, lines);
             let replies = (0..COUNT * lines.split('|').count()).map(|_| client.next());
             assert_eq!(replies.filter(|reply| reply.len() > MIB).count(), COUNT, "{lines}");
             assert!(resident_bytes_max(server.pid()) < RESIDENT_BYTES_MAX, "{lines}");
+        }
+    }
+
+    #[test]
+    fn a_client_that_reads_gets_all_values_that_it_pops() {
+        let (_server, mut client) = start();
+        let push = format!("RPUSH jobs {}", "x".repeat(MIB));
+        for (pop, count) in [("LPOP jobs", 60), ("RPOP jobs 10", 6)] {
+            (0..60).for_each(|_| _ = ask(&mut client, &push));
+            assert_eq!(client.pipeline(&vec![pop; count]).concat().len() / MIB, 60, "{pop}");
         }
     }
 

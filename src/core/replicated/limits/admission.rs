@@ -62,13 +62,8 @@ pub(crate) fn check_limits(
 }
 
 /// Whether a limit may refuse a write, or the commands of its script, on the applied state.
+#[inline(never)]
 pub(crate) fn may_be_refused(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
-    is_at_limit(replicated, command) && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
-}
-
-/// Whether a write finds no space under a limit, and eviction cannot help. A member that is not the
-/// leader also goes by the leader's report, because their settings may differ.
-pub(crate) fn is_at_limit(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
     let gauges = replicated.gauges();
     let bytes = || command.encoded_len() as u64;
     let refuses = |(gauge, can_evict): (Gauge, bool)| {
@@ -78,14 +73,25 @@ pub(crate) fn is_at_limit(replicated: &ReplicatedState, command: &Command<'_>) -
         let can_evict = limit.policy.evicts_any() && bytes() <= gauge.max;
         has_database(&command.op, number) && refuses((gauge, can_evict))
     };
-    let is_full_at = |leader: NodeId| {
+    let is_at_limit = gauges.checked().map(|gauge| gauges.with_build(gauge)).any(refuses)
+        || gauges.of_databases().any(refuses_in_database)
+        || replicated.tier_pressure() == Some(Pressure::DiskFull);
+    is_at_limit && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
+}
+
+/// Whether the leader reports a limit that may refuse a write. Its settings may differ from this
+/// member's.
+pub(crate) fn may_be_refused_by_leader(
+    replicated: &ReplicatedState,
+    command: &Command<'_>,
+) -> bool {
+    let is_full = |leader: NodeId| {
         let conditions = replicated.raft.health().conditions_of(leader);
         Resource::ALL.iter().any(|resource| conditions.has(resource.condition()))
     };
-    gauges.checked().map(|gauge| gauges.with_build(gauge)).any(refuses)
-        || gauges.of_databases().any(refuses_in_database)
-        || replicated.tier_pressure() == Some(Pressure::DiskFull)
-        || !replicated.raft.is_leader() && replicated.raft.leader().is_some_and(is_full_at)
+    !replicated.raft.is_leader()
+        && replicated.raft.leader().is_some_and(is_full)
+        && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
 }
 
 #[inline(always)]

@@ -12,7 +12,7 @@ use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::requests::forwarding::Forwarding;
 use crate::requests::forwarding::writes::forwarding_leader;
-use crate::requests::kept_replies::{DROPPED, KEPT_BYTES_SOFT, LONG_BYTES_MIN};
+use crate::requests::kept_replies::KEPT_BYTES_SOFT;
 use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::Instant;
@@ -36,11 +36,18 @@ struct AppliedWrite {
 #[derive(Debug, Default)]
 pub(super) struct Replication {
     writes: Vec<AppliedWrite>,
+    /// The size of their replies.
+    reply_bytes: usize,
     poll_at: Instant,
     interval: Duration,
 }
 
 impl Replication {
+    /// Whether a write that would keep its reply must wait.
+    pub(super) fn is_full(&self) -> bool {
+        self.reply_bytes >= KEPT_BYTES_SOFT
+    }
+
     /// Fails the writes whose deadline is not after `time`, and returns the earliest other one.
     pub(super) fn fail_until(
         &mut self,
@@ -48,8 +55,10 @@ impl Replication {
         refusal: Refusal,
         replies: &mut Replies,
     ) -> Instant {
-        let late = self.writes.extract_if(.., |write| write.deadline <= time);
-        late.for_each(|write| replies.refuse(write.to, refusal));
+        for write in self.writes.extract_if(.., |write| write.deadline <= time) {
+            self.reply_bytes -= write.reply.len();
+            replies.refuse(write.to, refusal);
+        }
         self.writes.iter().map(|write| write.deadline).min().unwrap_or(Instant::NEVER)
     }
 }
@@ -82,12 +91,8 @@ impl Forwarding {
         answer: Answer,
         reply: Vec<u8>,
     ) {
-        let mut write = AppliedWrite { to, deadline, index, voters, answer, reply };
-        let kept = self.replication.writes.iter().map(|write| write.reply.len());
-        if write.reply.len() >= LONG_BYTES_MIN && kept.sum::<usize>() >= KEPT_BYTES_SOFT {
-            write.answer = DROPPED;
-            write.reply = Vec::new();
-        }
+        self.replication.reply_bytes += reply.len();
+        let write = AppliedWrite { to, deadline, index, voters, answer, reply };
         self.replication.writes.push(write);
         self.timeouts.note(deadline);
         self.poll_soon(replicated);
@@ -106,6 +111,7 @@ impl Forwarding {
             held.is_some_and(|held| held >= write.index)
         };
         for mut write in self.replication.writes.extract_if(.., is_replicated) {
+            self.replication.reply_bytes -= write.reply.len();
             if let Answer::Reply { start, end, .. } = &mut write.answer {
                 *start = out.values.bytes.len();
                 out.values.bytes.append(&mut write.reply);

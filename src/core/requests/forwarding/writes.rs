@@ -316,6 +316,9 @@ impl Forwarding {
         if self.writes.is_full() {
             return replicated.delay(Delay::Forwarding);
         }
+        if quorum != Quorum::Majority && self.replication.is_full() {
+            return replicated.delay(Delay::Replication);
+        }
         let voters = match quorum {
             Quorum::All => Some(ALL_VOTERS),
             Quorum::Count(_) => Some(voters),

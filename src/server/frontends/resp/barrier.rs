@@ -4,8 +4,8 @@
 
 use kvorum_commands::{
     After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
-    administers, code_of_refusal, credentials, execute, is_subscription, replicate_call,
-    reports_leader, reports_memory, role_of,
+    code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
+    reports_memory, role_of,
 };
 use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
@@ -48,7 +48,7 @@ impl RespFrontend {
         if !self.replies.is_empty() {
             return self.defer(args);
         }
-        if administers(args) && !client.has_fresh_state(turn) {
+        if args.get(0).eq_ignore_ascii_case(b"CONFIG") && !client.has_fresh_state(turn) {
             return Err(Pause::Password);
         }
         // Sentinel's events do not come from the log.

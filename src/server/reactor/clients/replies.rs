@@ -76,9 +76,9 @@ impl Clients {
     pub fn note_write_indexes(&mut self, node: &Node, writes: &[(u64, LogIndex)]) {
         for &(id, index) in writes {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            connection.note_write_indexes_write(index);
+            connection.note_forwarded_write(index);
             if !self.pubsub.trackers.is_empty() {
-                self.pubsub.trackers.note_write_indexes_write(id, index, node.status().term);
+                self.pubsub.trackers.note_forwarded_write(id, index, node.status().term);
             }
         }
     }
