@@ -59,17 +59,19 @@ mod long {
     }
 
     #[test]
-    fn the_long_replies_of_scripts_close_only_the_client_that_does_not_read_them() {
-        let (mut server, mut client) = start();
+    fn replies_that_are_not_predicted_close_only_the_client_that_does_not_read_them() {
         let script = "EVAL redis.call('incr','n');return(redis.call('get','page')) 0";
-        let mut greedy = Resp::connect(server.address());
-        send_all(&mut greedy, script);
-        until("a window of scripts has run", || {
-            let count = ask(&mut client, "INCRBY n 0")[1..].parse::<usize>().unwrap();
-            (count >= 128).then_some(())
-        });
-        assert!(resident_bytes_max(server.pid()) < RESIDENT_BYTES_MAX);
-        let log = server.terminate().stderr;
-        assert_eq!(log.matches("(--client-output-max)").count(), 1, "{log}");
+        for lines in [script, "MULTI|INCR n|GETRANGE page 0 -1|EXEC"] {
+            let (mut server, mut client) = start();
+            let mut greedy = Resp::connect(server.address());
+            send_all(&mut greedy, lines);
+            until("a window of writes has run", || {
+                let count = ask(&mut client, "INCRBY n 0")[1..].parse::<usize>().unwrap();
+                (count >= 128).then_some(())
+            });
+            assert!(resident_bytes_max(server.pid()) < RESIDENT_BYTES_MAX, "{lines}");
+            let log = server.terminate().stderr;
+            assert_eq!(log.matches("(--client-output-max)").count(), 1, "{log}");
+        }
     }
 }
