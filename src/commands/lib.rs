@@ -89,7 +89,7 @@ pub use data::hyperloglog::hyperloglog_registers;
 pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
 pub use data::memcached;
-pub use data::range::lists_keys;
+pub use data::range::{ListedPage, listed_page, lists_keys};
 pub use data::scripts::cached_scripts;
 pub use data::search::{deletion_step, drops_index, reads_index};
 pub use data::shards::{PLACEMENT_RECORD, load_command};

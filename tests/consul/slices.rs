@@ -78,6 +78,36 @@ fn a_listing_ends_although_snapshots_keep_replacing_the_state() {
 }
 
 #[test]
+fn a_listing_waits_for_windows_if_the_key_index_does_not_fit() {
+    for (path, is_changing) in [("kv/?recurse", true), ("kv/?keys&separator=7", false)] {
+        let mut replica = Replica::at_version(NEWEST);
+        replica.state.history.set_bytes_max(64 << 20);
+        for prefix in 'a'..='j' {
+            replica.call(&mset(&prefix.to_string().repeat(20), "v"));
+        }
+        let tick = |replica: &mut Replica| {
+            replica.state.store.do_maintenance();
+            replica.state.store.trim_key_indexes(200_000);
+        };
+        while !replica.state.store.order(0) {
+            tick(&mut replica);
+        }
+        assert!(!replica.state.store.database(0).is_ordered(b"", None, 1), "the index fits");
+        let mut rendering = Rendering::default();
+        let result = (0..1000).find_map(|slice| {
+            tick(&mut replica);
+            if is_changing && !rendering.has_version() {
+                replica.call(&format!("SET a{slice} v"));
+            }
+            read_slice(&replica.state, path, &mut rendering)
+        });
+        assert_eq!(replica.state.store.passed_keys(), 0, "{path}");
+        install_snapshot(&mut replica.state);
+        assert_eq!(result.expect("the listing ends").1, read(&replica.state, path).1, "{path}");
+    }
+}
+
+#[test]
 fn a_moved_key_counts_once_toward_the_limit() {
     let mut replica = Replica::at_version(NEWEST);
     replica.state.history.set_bytes_max(64 << 20);

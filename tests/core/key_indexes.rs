@@ -99,20 +99,31 @@ impl Server {
 
     /// Returns a page of `LIST`, without its version.
     fn list(&mut self) -> Vec<u8> {
-        let call = encode(&["LIST", "session:", "LIMIT", "50", "AFTER", "session:00000000"]);
+        self.page("session:00000000").0
+    }
+
+    /// Returns the page after a key, and the number of times that it had to wait.
+    fn page(&mut self, after: &str) -> (Vec<u8>, usize) {
+        let call = encode(&["LIST", "session:", "LIMIT", "50", "AFTER", after]);
         let (to, options) = (ReplyTo::new(0, 0), Options::default());
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
-        for _ in 0..100 {
+        for waits in 0..100 {
             let (read, mut scratch) = (Read::Call(Call::written(&call)), Vec::new());
             match self.node.read(&self.now, &context, &read, &mut scratch) {
                 Ok(ReadOutcome::Ready(Response::Reply { reply, .. }, _)) => {
-                    return reply[reply.iter().position(|byte| *byte == b'$').unwrap()..].to_vec();
+                    let start = reply.iter().position(|byte| *byte == b'$').unwrap();
+                    return (reply[start..].to_vec(), waits);
                 }
                 Ok(ReadOutcome::Later) => self.wait(Duration::from_millis(100)),
                 outcome => panic!("{outcome:?}"),
             }
         }
         panic!("the listing waits forever");
+    }
+
+    /// Returns the passes over all keys that have blocked other clients.
+    fn passes(&self) -> u64 {
+        self.node.store().passed_keys().div_ceil(KEYS as u64)
     }
 
     fn index_bytes(&self) -> usize {
@@ -195,4 +206,53 @@ fn an_index_stays_while_it_is_used_and_no_longer() {
         server.wait(Duration::from_secs(32));
         assert_eq!((server.index_bytes(), server.node.deadline()), (0, Instant::NEVER));
     }
+}
+
+#[test]
+fn listings_of_a_full_store_wait_for_few_passes_and_block_for_none() {
+    let mut ample = Server::filled(AMPLE, Evict::None);
+    let mut server = Server::filled(TIGHT, Evict::Lru);
+    let mut waits = 0;
+    for number in (0..KEYS / 2).step_by(50).flat_map(|number| [number, KEYS / 2 + number]) {
+        let after = format!("session:{number:032}");
+        let (page, page_waits) = server.page(&after);
+        assert_eq!(page, ample.page(&after).0, "{after}");
+        assert!(server.bytes() as u64 <= TIGHT, "{after}");
+        assert_eq!(server.passes(), 0, "{after}");
+        waits += page_waits;
+    }
+    assert!(waits <= 50, "{waits} waits for 400 pages");
+    server.assert_is_unharmed(KEYS);
+    server.wait(Duration::from_secs(61));
+    assert_eq!((server.index_bytes(), server.node.deadline()), (0, Instant::NEVER));
+}
+
+#[test]
+fn a_script_that_lists_and_writes_gets_a_window_in_a_full_store() {
+    let mut server = Server::filled(TIGHT, Evict::None);
+    (0..20).for_each(|_| server.eval(WRITERS[1]));
+    assert!(server.passes() <= 3, "{}", server.passes());
+    server.assert_is_unharmed(KEYS - 20);
+}
+
+#[test]
+fn interleaved_scans_keep_their_windows() {
+    const POSITIONS: u64 = 1 << 40;
+    for limit in [TIGHT, AMPLE] {
+        let mut server = Server::filled(limit, Evict::None);
+        for (page, scan) in (0..30).flat_map(|page| (0..3).map(move |scan| (page, scan))) {
+            let cursor = POSITIONS / 3 * scan + POSITIONS / KEYS as u64 * 10 * page;
+            server.eval(&format!("redis.call('SCAN', '{cursor}', 'COUNT', 10)"));
+        }
+        assert!(server.passes() <= 9, "{} passes for 90 pages", server.passes());
+    }
+}
+
+#[test]
+fn a_pass_counts_for_the_slice_but_not_for_the_script() {
+    let mut server = Server::filled(TIGHT, Evict::None);
+    let steps = |it: &Server| it.node.replicated().steps() - it.node.state().script_steps();
+    let before = steps(&server);
+    server.eval("redis.call('RANDOMKEY')");
+    assert!(steps(&server) - before >= KEYS as u64);
 }

@@ -2,10 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, Rules, STREAMS};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
-use kvorum_protocol::resp::{Arguments, Reply, Version};
+use kvorum_protocol::resp::{Args, Arguments, Reply, Version};
 
 use super::databases::READ_SLOW;
 use crate::admin::diagnosis::memory_usage;
@@ -43,6 +43,23 @@ pub(crate) const ROWS: &[CommandSpec] = &[row("list", -2, Handler::Read(list), R
 #[must_use]
 pub fn lists_keys(call: Call<'_>) -> bool {
     call.iter().next().is_some_and(|name| is(name, "list"))
+}
+
+/// The keys that a `LIST` asks for.
+pub struct ListedPage<'a> {
+    /// Their prefix.
+    pub prefix: &'a [u8],
+    /// They sort after this key.
+    pub after: Option<&'a [u8]>,
+    /// The limit of their number.
+    pub limit: usize,
+}
+
+/// Returns the page of a call, if it is a valid `LIST`.
+pub fn listed_page<'a>(call: Call<'a>, args: &'a mut Args) -> Option<ListedPage<'a>> {
+    let args = lists_keys(call).then(|| args.load(call)).filter(|args| args.len() >= 2)?;
+    let ListOptions { limit, after, .. } = ListOptions::parse(args, NEWEST).ok()?;
+    Some(ListedPage { prefix: args.get(1), after, limit })
 }
 
 pub(crate) struct ListOptions<'a> {

@@ -83,6 +83,8 @@ pub struct Listing {
     version: LogIndex,
     /// The keys up to this one have been read.
     cursor: Option<Vec<u8>>,
+    /// Whether a slice ends to wait for a window of sorted keys, if their index does not fit.
+    awaits_windows: bool,
     size: Size,
     pub(super) elements: Elements,
 }
@@ -102,6 +104,7 @@ impl Listing {
             backlog: None,
             version: state.store.applied(),
             cursor: None,
+            awaits_windows: true,
             size: Size::Unknown,
             elements: Elements::new(free),
         }
@@ -134,12 +137,19 @@ impl Listing {
         if self.follow_history(context).is_none() {
             // With longer slices, it ends even if the history is always too short.
             self.slice_bytes = self.slice_bytes.saturating_mul(2);
+            self.awaits_windows = false;
             self.update_bytes = SLICE_BYTES;
             self.backlog = None;
             self.cursor = None;
             self.elements = Elements::new(context.free);
         }
         if (0..self.update_bytes / CHANGE_BYTES).all(|_| self.elements.expire_one(store.time())) {
+            return Ok(Some(Slice::Partial));
+        }
+        // Looking up a changed directory may take a pass, which each waiting slice would repeat.
+        self.awaits_windows &= self.separator.is_none() || self.elements.changed().is_empty();
+        let first_part = self.parts.first().filter(|_| self.cursor.is_none());
+        if first_part.is_some_and(|part| self.must_wait(keys, part, None)) {
             return Ok(Some(Slice::Partial));
         }
         let (lag, mut found) = (store.applied().0 - self.version.0, Vec::new());
@@ -216,25 +226,39 @@ impl Listing {
         Some(&key[..self.prefix_len + key[self.prefix_len..].find(separator)? + separator.len()])
     }
 
+    /// Whether the sorted keys for a slice are not ready yet. If so, requests them.
+    fn must_wait(&self, keys: Keys<'_>, part: &str, cursor: Option<&[u8]>) -> bool {
+        let element_bytes = match self.size {
+            Size::Estimating(_) => ESTIMATED_BYTES,
+            _ => ELEMENT_BYTES,
+        };
+        self.awaits_windows && !keys.is_ordered(part, cursor, self.slice_bytes / element_bytes)
+    }
+
     /// Finds the elements of the next slice. Returns the new cursor, or `None` at the end.
     fn scan<'s>(&self, keys: Keys<'s>, found: &mut Vec<(&'s str, &'s Item)>) -> Option<Vec<u8>> {
         let (mut cursor, mut bytes) = (self.cursor.clone(), 0);
         for part in &*self.parts {
-            loop {
+            // No key of the part sorts after it, because UTF-8 has no byte 0xff.
+            let end = Some([part.as_bytes(), &[0xff]].concat());
+            while cursor < end {
+                if cursor.is_some() && self.must_wait(keys, part, cursor.as_deref()) {
+                    return cursor;
+                }
                 let mut next = None;
                 keys.range(part, cursor.as_deref(), |key, item| {
                     let directory = key.and_then(|key| self.directory(key));
                     found.extend(directory.or(key).map(|name| (name, item)));
                     bytes += if key.is_some() { self.work(item) } else { ELEMENT_BYTES };
                     next = match directory {
-                        // This skips its other keys, because UTF-8 has no byte 0xff.
+                        // This skips its other keys.
                         Some(directory) => Some([directory.as_bytes(), &[0xff]].concat()),
                         None => (bytes >= self.slice_bytes).then(|| item.key().to_vec()),
                     };
                     if next.is_some() { Break(()) } else { Continue(()) }
                 });
                 match next {
-                    None => break,
+                    None => cursor.clone_from(&end),
                     Some(_) if bytes >= self.slice_bytes => return next,
                     Some(_) => cursor = next,
                 }
@@ -305,12 +329,14 @@ impl Listing {
 
     /// Looks up an element.
     fn find<'s>(&self, keys: Keys<'s>, name: &str) -> Option<(&'s str, &'s Item)> {
-        let (is_directory, mut found) = (self.directory(name).is_some(), None);
+        if self.directory(name).is_none() {
+            return keys.listed(name);
+        }
+        let mut found = None;
         for part in self.parts.iter().filter(|it| it.starts_with(name) || name.starts_with(*it)) {
             keys.range(name.max(part), None, |key, item| {
-                let key = key.filter(|key| is_directory || *key == name);
                 found = found.or(key.map(|key| (&key[..name.len()], item)));
-                if is_directory && found.is_none() { Continue(()) } else { Break(()) }
+                if found.is_none() { Continue(()) } else { Break(()) }
             });
         }
         found

@@ -2,7 +2,7 @@
 //!
 //! Listings and scans build them, so they must not cause an eviction or a refusal. They count
 //! against no limit. Instead, each node drops them when its data needs the memory, or when they are
-//! unused. Their commands then pass over the table, with the same results.
+//! unused. Their commands then use windows of the keys, with the same results.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::time::Instant;
 const PERIOD: Duration = Duration::from_secs(30);
 
 /// The indexes may take this fraction of a limit even if the data has reached it, as that of a
-/// cache always has. That suffices for the window of a scan, and for a small database.
+/// cache always has. That suffices for the windows of scans and listings.
 const RESERVED_PART: u64 = 32;
 
 /// The timer of the indexes.
@@ -37,15 +37,16 @@ impl KeyIndexes {
     /// Does the work of one tick.
     #[inline]
     pub(crate) fn maintain(&mut self, replicated: &mut ReplicatedState) {
-        if !replicated.state.store.has_key_indexes() {
+        if replicated.state.store.has_key_indexes() {
+            let now = replicated.raft.now();
+            if self.period_end.take_if(|end| *end <= now).is_some() {
+                replicated.state.store.age_key_indexes();
+            }
+            self.period_end.get_or_insert(now.after(PERIOD));
+        } else {
             self.period_end = None;
-            return;
         }
-        let now = replicated.raft.now();
-        if self.period_end.take_if(|end| *end <= now).is_some() {
-            replicated.state.store.age_key_indexes();
-        }
-        self.period_end.get_or_insert(now.after(PERIOD));
+        // A store without indexes needs the budget too, because the next script may build one.
         let bytes_max = available_bytes(replicated);
         replicated.state.store.trim_key_indexes(bytes_max);
     }

@@ -21,6 +21,9 @@ const ENTRY_STEPS: u64 = 25;
 /// Cost of each additional key of an entry.
 pub(crate) const KEY_STEPS: u64 = 10;
 
+/// Cost of each key in a pass over the table that a missing key index causes.
+const PASSED_KEY_STEPS: u64 = 2;
+
 /// The state of applying, mostly the reasons why the applied index may lag the commit index.
 #[derive(Default)]
 pub(crate) struct Applying {
@@ -134,7 +137,7 @@ impl ReplicatedState {
     #[must_use]
     pub fn steps(&self) -> u64 {
         let keys = self.raft.log().applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
-        keys + self.state.script_steps()
+        keys + self.state.script_steps() + self.state.store.passed_keys() * PASSED_KEY_STEPS
     }
 
     /// Enables sampling of the apply time of writes with `clock`.

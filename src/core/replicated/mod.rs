@@ -10,11 +10,12 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
-use kvorum_commands::{lists_keys, needs_sync};
+use kvorum_commands::{ListedPage, listed_page, lists_keys, needs_sync};
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, NodeId, Op, Quorum, Read};
 use kvorum_state::State;
 use kvorum_state::outcome::{Applied, ApplyResult};
@@ -285,8 +286,13 @@ impl ReplicatedState {
     pub(crate) fn has_order_for(&mut self, read: &Read<'_>) -> bool {
         match read {
             Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => true,
-            Read::Call(call) => has_order_of(self, *call),
-            Read::Transaction(reads) => reads.calls(true).all(|call| has_order_of(self, call)),
+            Read::Call(call) => has_order_of(self, *call) && has_window_of(self, *call),
+            Read::Transaction(reads) => {
+                // The windows of many listings would replace each other forever.
+                let first = reads.calls(true).find(|call| lists_keys(*call));
+                reads.calls(true).all(|call| has_order_of(self, call))
+                    && first.is_none_or(|call| has_window_of(self, call))
+            }
         }
     }
 
@@ -314,6 +320,13 @@ impl ReplicatedState {
 
 fn has_order_of(replicated: &mut ReplicatedState, call: Call<'_>) -> bool {
     !lists_keys(call) || replicated.orders_keys(call.database())
+}
+
+fn has_window_of(replicated: &ReplicatedState, call: Call<'_>) -> bool {
+    let State { store, metadata, .. } = &replicated.state;
+    listed_page(call, &mut Args::default()).is_none_or(|ListedPage { prefix, after, limit }| {
+        store.database(metadata.db_index(call.database())).is_ordered(prefix, after, limit)
+    })
 }
 
 // Access to the etcd keyspace. Its writes are ordinary writes.

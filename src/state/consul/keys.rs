@@ -59,6 +59,19 @@ impl<'s> Keys<'s> {
         self.store.read(hash, self.db_index, key.as_bytes())
     }
 
+    /// Returns the key and the item that [`range`](Keys::range) has for a name.
+    #[must_use]
+    pub fn listed(self, name: &str) -> Option<(&'s str, &'s Item)> {
+        let item = self.store.database(self.db_index).listed(name.as_bytes())?;
+        Some((name_of(item)?, item))
+    }
+
+    /// See [`DatabaseView::is_ordered`](crate::store::DatabaseView::is_ordered).
+    #[must_use]
+    pub fn is_ordered(self, prefix: &str, after: Option<&[u8]>, count: usize) -> bool {
+        self.store.database(self.db_index).is_ordered(prefix.as_bytes(), after, count)
+    }
+
     /// Calls `each`, in order and until it breaks, for the items with a prefix that sort after
     /// `after`. It gets the key of those that Consul's clients can see.
     pub fn range(

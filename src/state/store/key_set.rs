@@ -111,6 +111,13 @@ impl KeySet {
         self.bytes -= bytes_of(&first, &leaf);
         leaf.ends.len()
     }
+
+    /// Removes the last leaf and returns its lower bound. Exactly the keys before that remain.
+    pub(super) fn remove_last_leaf(&mut self) -> Option<Box<[u8]>> {
+        let (first, leaf) = self.leaves.pop_last()?;
+        self.bytes -= bytes_of(&first, &leaf);
+        Some(first)
+    }
 }
 
 /// A run of consecutive keys.

@@ -76,6 +76,7 @@ mod linked;
 mod load;
 pub mod maintenance;
 mod moving;
+mod name_windows;
 mod needed;
 mod order;
 mod positions;

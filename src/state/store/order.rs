@@ -6,7 +6,8 @@
 //! index exists.
 //!
 //! No result depends on an index, so the node drops one that is unused or does not fit. Only
-//! eviction cannot do without its index, which therefore counts as data.
+//! eviction cannot do without its index, which therefore counts as data. Listings use
+//! [windows](super::name_windows) in place of an index that does not fit.
 
 use std::cell::Cell;
 
@@ -16,7 +17,8 @@ use kvorum_protocol::limits::DB_SLOTS;
 use super::hasher::KeyHash;
 use super::item::Item;
 use super::key_set::KeySet;
-use super::positions::Positions;
+use super::name_windows::{Listing, NameWindows};
+use super::positions::{Positions, window_bytes};
 use super::{BUCKETS, Databases, Store, Table};
 
 /// A store with at most this many items is indexed immediately.
@@ -38,7 +40,11 @@ pub(super) struct Orders {
     missed: Cell<(u8, LogIndex)>,
     /// The key sets that are being freed incrementally.
     dropped: Vec<KeySet>,
+    /// Invariant: only refused databases have any.
+    pub(super) windows: NameWindows,
     pub(super) positions: Positions,
+    /// See [`Store::passed_keys`].
+    passed_keys: Cell<u64>,
 }
 
 const _: () = assert!(DB_SLOTS <= u32::BITS as usize);
@@ -56,10 +62,10 @@ fn has(databases: u32, database: u8) -> bool {
 }
 
 impl Orders {
-    /// Whether no database has an index.
+    /// Whether no database has an index, or has been refused one.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.indexes.is_empty() && self.positions.is_empty()
+        self.indexes.is_empty() && self.positions.is_empty() && self.refused == 0
     }
 
     /// Returns the index of a database, if it is complete. That counts as a use.
@@ -69,9 +75,14 @@ impl Orders {
         (index.next_bucket == BUCKETS).then_some(&index.keys)
     }
 
-    /// Whether a listing has nothing to wait for: the index is complete, or does not fit.
+    /// Whether the index is complete, or does not fit.
     pub(super) fn is_decided(&self, database: u8) -> bool {
-        self.complete(database).is_some() || has(self.refused, database)
+        self.complete(database).is_some() || self.is_refused(database)
+    }
+
+    /// Whether the index of a database does not fit.
+    pub(super) fn is_refused(&self, database: u8) -> bool {
+        has(self.refused, database)
     }
 
     /// Requests an index for a database that has none, unless it does not fit.
@@ -88,9 +99,13 @@ impl Orders {
         self.request(database);
     }
 
-    /// Notes a listing without an index. If `entry` is being applied and writes, it gets one.
-    pub(super) fn note_miss(&self, database: u8, entry: LogIndex) {
-        self.missed.set((database, entry));
+    /// Notes a listing that takes a pass. If `entry` is being applied and writes, it gets an index.
+    /// If that does not fit, it gets a window.
+    pub(super) fn note_miss(&self, listing: Listing<'_>, entry: LogIndex) {
+        self.missed.set((listing.database, entry));
+        if self.is_refused(listing.database) {
+            self.windows.request(listing);
+        }
     }
 
     fn of(&mut self, database: u8) -> Option<&mut Index> {
@@ -110,18 +125,24 @@ impl Orders {
         if let Some(index) = self.of(item.database()) {
             index.keys.set(item.key(), exists);
         }
+        self.windows.change(item, exists);
         self.positions.change(hash, item, exists);
     }
 
     /// Empties the indexes of a flushed database.
     pub(super) fn flush(&mut self, database: u8) {
         self.positions.flush(database);
-        self.refused &= !(1 << database);
+        self.forget_refusals(1 << database);
         if let Some(index) = self.of(database) {
             index.next_bucket = BUCKETS;
             let keys = std::mem::take(&mut index.keys);
             self.dropped.push(keys);
         }
+    }
+
+    fn forget_refusals(&mut self, databases: u32) {
+        self.refused &= !databases;
+        self.dropped.extend(self.windows.remove(|database| has(databases, database)));
     }
 
     fn drop_indexes(&mut self, databases: u32) {
@@ -144,6 +165,7 @@ impl Orders {
         for index in self.indexes.iter_mut().filter(|index| index.next_bucket < BUCKETS) {
             index.next_bucket = 0;
         }
+        self.windows.begin_again();
     }
 
     /// Whether there is anything to do for [`Orders::put_in_order`].
@@ -151,6 +173,7 @@ impl Orders {
     pub(super) fn needs_maintenance(&self) -> bool {
         self.wanted.get() != 0
             || !self.dropped.is_empty()
+            || self.windows.is_building()
             || self.indexes.iter().any(|index| index.next_bucket < BUCKETS)
     }
 
@@ -165,20 +188,24 @@ impl Orders {
     /// processed.
     ///
     /// # Panics
-    /// When the store is not [settled](Table::is_settled).
+    /// When the store is not [settled](Table::is_settled), or there is nothing to do.
     pub(super) fn put_in_order(&mut self, table: &Table, databases: &Databases) -> usize {
         assert!(table.is_settled(), "items stand in two tables");
         let wanted = self.wanted.take();
         for database in (0..).take(DB_SLOTS).filter(|database| has(wanted, *database)) {
             self.indexes.push(Index { database, keys: KeySet::default(), next_bucket: 0 });
         }
-        let mut indexes = self.indexes.iter_mut();
-        let Some(index) = indexes.find(|index| index.next_bucket < BUCKETS) else {
-            let removed = self.dropped.last_mut().map_or(0, KeySet::remove_some);
+        // Freeing comes first, because a new index may need that memory.
+        if let Some(keys) = self.dropped.last_mut() {
+            let removed = keys.remove_some();
             if removed == 0 {
                 self.dropped.pop();
             }
             return removed;
+        }
+        let mut indexes = self.indexes.iter_mut();
+        let Some(index) = indexes.find(|index| index.next_bucket < BUCKETS) else {
+            return self.windows.build(table, databases, &mut self.dropped);
         };
         let bucket = &table.buckets[index.next_bucket];
         bucket.iter().for_each(Item::prefetch_key);
@@ -209,14 +236,27 @@ impl Store {
     #[must_use]
     pub fn key_index_bytes(&self) -> usize {
         let dropped: usize = self.orders.dropped.iter().map(KeySet::bytes).sum();
-        self.orders.optional_bytes() + self.orders.positions.bytes() + dropped
+        let names = self.orders.optional_bytes() + self.orders.windows.bytes();
+        names + self.orders.positions.bytes() + dropped
+    }
+
+    /// Returns the total of the keys that commands have passed over because an index was missing.
+    /// It differs between nodes.
+    #[inline]
+    #[must_use]
+    pub fn passed_keys(&self) -> u64 {
+        self.orders.passed_keys.get()
+    }
+
+    pub(super) fn count_pass(&self) {
+        self.orders.passed_keys.update(|keys| keys + self.len() as u64);
     }
 
     /// Whether there is anything to trim or to age.
     #[inline]
     #[must_use]
     pub fn has_key_indexes(&self) -> bool {
-        !self.orders.is_empty() || self.orders.refused != 0
+        !self.orders.is_empty()
     }
 
     /// Notes that the current entry has written, which entitles it to the indexes that it needs.
@@ -229,15 +269,25 @@ impl Store {
         self.orders.positions.keep_for(self.clock.applied);
     }
 
-    /// Ends a turn, and drops the key indexes that exceed `bytes_max`, the largest first.
+    /// Ends a turn. The key indexes shrink to `bytes_max`, which also limits the scans of the next
+    /// turn. The largest ordered indexes are dropped first, and the windows get the remainder.
     pub fn trim_key_indexes(&mut self, bytes_max: usize) {
+        if !self.has_key_indexes() {
+            self.orders.positions.bytes_max = bytes_max;
+            return;
+        }
         let (keys, orders) = (self.len(), &mut self.orders);
-        orders.positions.trim(&self.databases, keys, bytes_max);
-        while orders.optional_bytes() > bytes_max - orders.positions.bytes() {
+        orders.positions.trim(keys, bytes_max);
+        // A script cannot wait for memory, so the names leave some for its scan.
+        let reserved = window_bytes(keys).min(bytes_max / 2).max(orders.positions.bytes());
+        while orders.optional_bytes() > bytes_max - reserved {
             let largest = orders.optional().max_by_key(|index| index.keys.bytes());
             orders.refused |= 1 << largest.expect("their size is not zero").database;
             orders.drop_indexes(orders.refused & !orders.required.get());
         }
+        let bytes_left = bytes_max - orders.optional_bytes();
+        orders.windows.trim(bytes_left - reserved);
+        orders.positions.bytes_max = bytes_left - orders.windows.bytes();
     }
 
     /// Ends a period. Drops the unused key indexes, and admits the refused ones again.
@@ -245,7 +295,10 @@ impl Store {
         let used = self.orders.used.take();
         self.orders.drop_indexes(!used);
         self.orders.required.update(|required| required & used);
-        self.orders.refused = 0;
+        // A listing would wait forever if each period were shorter than the pass of its window.
+        if !self.orders.windows.is_building_first() {
+            self.orders.forget_refusals(u32::MAX);
+        }
         self.orders.positions.age();
     }
 }

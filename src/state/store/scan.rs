@@ -24,6 +24,8 @@ use super::databases::Database;
 use super::hasher::KeyHash;
 use super::item::Item;
 use super::key_set::KeySet;
+use super::name_windows::Listing;
+use super::order::ITEMS_AT_ONCE;
 use super::{BUCKETS, Store};
 
 /// Bits of the position in a cursor. The cursor's upper 16 bits are reserved.
@@ -160,51 +162,99 @@ impl<'a> DatabaseView<'a> {
         None
     }
 
+    /// Returns the item that [`range`](DatabaseView::range) has for a key.
+    #[must_use]
+    pub fn listed(self, key: &[u8]) -> Option<&'a Item> {
+        self.store.item(self.index, key).filter(|item| self.contains(item))
+    }
+
+    /// Returns `None` if no key with the prefix sorts after `after`.
+    fn listing<'k>(self, prefix: &'k [u8], after: Option<&'k [u8]>) -> Option<Listing<'k>> {
+        let start = after.map_or(prefix, |after| after.max(prefix));
+        start.starts_with(prefix).then_some(Listing { database: self.index, prefix, start })
+    }
+
+    /// If the [index](Store::order) does not fit, requests a window with the first `count` keys of
+    /// a [`range`](DatabaseView::range). Returns false while the caller should wait for that.
+    #[must_use]
+    pub fn is_ordered(self, prefix: &[u8], after: Option<&[u8]>, count: usize) -> bool {
+        let orders = &self.store.orders;
+        let needs_window = orders.is_refused(self.index)
+            && orders.complete(self.index).is_none()
+            && self.store.len() > ITEMS_AT_ONCE;
+        let Some(listing) = self.listing(prefix, after).filter(|_| needs_window) else {
+            return true;
+        };
+        // The window may also hold the key `after`, and a page ends at the key after its last.
+        let count = count.saturating_add(1);
+        let has_keys = orders.windows.find(listing).is_some_and(|it| it.suffices(listing, count));
+        if !has_keys {
+            orders.windows.request(listing);
+        }
+        has_keys
+    }
+
     /// Calls `each`, in key order and until it breaks, with the items of the database whose keys
-    /// start with `prefix` and sort after `after`. Scans all items if there is no
-    /// [index](Store::order).
+    /// start with `prefix` and sort after `after`. Scans all items if it needs keys that are in no
+    /// [index](Store::order) or [window](DatabaseView::is_ordered).
     pub fn range(
         self,
         prefix: &[u8],
         after: Option<&[u8]>,
         mut each: impl FnMut(&'a Item) -> ControlFlow<()>,
     ) {
+        let Some(listing) = self.listing(prefix, after) else { return };
+        let orders = &self.store.orders;
+        let (sorted, rest) = match orders.complete(self.index) {
+            Some(keys) => (Some(keys), None),
+            None => match orders.windows.find(listing) {
+                Some(window) => (Some(&window.keys), window.end_of(listing)),
+                None => (None, Some(listing.start)),
+            },
+        };
         let is_after = |key: &[u8]| after.is_none_or(|after| key > after);
-        if let Some(keys) = self.store.orders.complete(self.index) {
-            let start = after.map_or(prefix, |after| after.max(prefix));
-            let keys = keys.from(start).take_while(|key| key.starts_with(prefix));
-            let keys = keys.filter(|key| is_after(key));
-            let mut keys = keys.map(|key| (self.store.table.hash_in(self.index, key), key));
-            let mut ahead = Vec::with_capacity(LOOKAHEAD);
-            loop {
-                ahead.extend(keys.by_ref().take(LOOKAHEAD));
-                if ahead.is_empty() {
-                    return;
-                }
-                self.store.table.prefetch(ahead.iter().map(|(hash, _)| *hash));
-                for (hash, key) in ahead.drain(..) {
-                    // Expired keys are still in the index, but have no visible item.
-                    let item = self
-                        .store
-                        .item_hashed(hash, self.index, key)
-                        .filter(|it| self.store.slots.is_visible(it));
-                    if item.is_some_and(|item| each(item).is_break()) {
-                        return;
-                    }
-                }
+        if let Some(keys) = sorted {
+            let keys = keys.from(listing.start).take_while(|key| key.starts_with(prefix));
+            if self.look_up(keys.filter(|key| is_after(key)), &mut each).is_break() {
+                return;
             }
         }
-        self.store.orders.note_miss(self.index, self.store.applied());
+        let Some(rest) = rest else { return };
+        orders.note_miss(listing, self.store.applied());
+        self.store.count_pass();
         let mut keys = Vec::new();
         self.each(|item| {
-            if item.key().starts_with(prefix) && is_after(item.key()) {
+            if item.key().starts_with(prefix) && item.key() >= rest && is_after(item.key()) {
                 keys.push(Reverse(item.key()));
             }
         });
         // A heap sorts only the keys of the page.
         let mut keys = BinaryHeap::from(keys);
-        let keys = std::iter::from_fn(|| keys.pop());
-        let _ = keys.filter_map(|key| self.store.item(self.index, key.0)).try_for_each(each);
+        let _ = self.look_up(std::iter::from_fn(|| Some(keys.pop()?.0)), each);
+    }
+
+    /// Calls `each`, until it breaks, with the items of some keys.
+    fn look_up<'k>(
+        self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        mut each: impl FnMut(&'a Item) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        let mut keys = keys.map(|key| (self.store.table.hash_in(self.index, key), key));
+        let mut ahead = Vec::with_capacity(LOOKAHEAD);
+        loop {
+            ahead.extend(keys.by_ref().take(LOOKAHEAD));
+            if ahead.is_empty() {
+                return ControlFlow::Continue(());
+            }
+            self.store.table.prefetch(ahead.iter().map(|(hash, _)| *hash));
+            for (hash, key) in ahead.drain(..) {
+                // Expired keys are still in the index, but have no visible item.
+                let item = self.store.item_hashed(hash, self.index, key);
+                item.into_iter()
+                    .filter(|it| self.store.slots.is_visible(it))
+                    .try_for_each(&mut each)?;
+            }
+        }
     }
 
     /// Calls `each`, in any order, with the items whose keys have one of some prefixes. Without an
