@@ -249,6 +249,15 @@ fn interleaved_scans_keep_their_windows() {
 }
 
 #[test]
+fn a_script_with_many_random_keys_takes_few_passes_and_keeps_nothing() {
+    let mut server = Server::filled(TIGHT, Evict::None);
+    server.eval("for _ = 1, 200 do redis.call('DEL', redis.call('RANDOMKEY')) end");
+    assert!(server.passes() <= 25, "{} passes", server.passes());
+    server.assert_is_unharmed(KEYS - 200);
+    assert_eq!(server.index_bytes(), 0);
+}
+
+#[test]
 fn a_pass_counts_for_the_slice_but_not_for_the_script() {
     let mut server = Server::filled(TIGHT, Evict::None);
     let steps = |it: &Server| it.node.replicated().steps() - it.node.state().script_steps();

@@ -35,6 +35,10 @@ const RECORD_BYTES: usize = 40;
 /// More jumps in one turn are not the starts of scans, so windows do not serve them.
 const JUMPS_MAX: u8 = 4;
 
+/// After this many jumps in one turn, all positions are collected even beyond the budget, until the
+/// turn ends. Otherwise one script could stall every node for a pass per call.
+const UNBUDGETED_JUMPS_MAX: u8 = 16;
+
 /// The first call of a script can take a pass in its dry run, and another in its entry.
 const CALL_PASSES_MAX: u8 = 2;
 
@@ -102,7 +106,7 @@ impl Index {
         let keys_max = UNBUDGETED_KEYS.max(bytes_max / RECORD_BYTES);
         let parts = keys.div_ceil(window_keys(view.store.len()).min(keys_max)) as u64;
         let wants_all = self.jumps > if self.writer_periods > 0 { 0 } else { JUMPS_MAX };
-        if parts <= 1 || wants_all && keys <= keys_max {
+        if parts <= 1 || wants_all && keys <= keys_max || self.jumps > UNBUDGETED_JUMPS_MAX {
             self.windows.clear();
             return ALL;
         }
@@ -403,7 +407,7 @@ mod tests {
     fn jumps_build_nothing_beyond_the_budget() {
         let mut store = filled();
         store.trim_key_indexes(4 * KEYS);
-        for key in 0..20u64 {
+        for key in 0..u64::from(UNBUDGETED_JUMPS_MAX) {
             page(&store, position(&key.to_be_bytes()), 1);
             assert!(store.key_index_bytes() <= 4 * KEYS, "{}", store.key_index_bytes());
         }
