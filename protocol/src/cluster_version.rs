@@ -295,6 +295,10 @@ rules! {
         retires_pipelines,
         /// A leader sends its log time to the other members.
         shares_log_time,
+        /// An entry can set log time back, after a wrong clock.
+        rewinds_log_time,
+        /// The first entry after a restore advances the etcd revision by the time since the backup.
+        advances_restored_revision,
     }
 }
 

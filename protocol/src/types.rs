@@ -40,7 +40,7 @@ number!(
     ClusterId(u64)
 );
 number!(
-    /// Milliseconds of log time: `max(previous, the leader's clock)`, so it never goes back.
+    /// Milliseconds of log time, which follows the voters' clocks. Only a correction sets it back.
     LogTimeMs(u64)
 );
 

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kvorum_crash as crash;
 use kvorum_crash::{Suspect, inject_bug};
+use kvorum_protocol::peer::Level;
 use kvorum_protocol::{
     Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Request, Term,
     batch,
@@ -146,6 +147,16 @@ impl Recovery {
     /// When the address space is too small.
     pub fn reserve_script_memory(&mut self) -> Result<(), rustix::io::Errno> {
         self.state.scripts.reserve()
+    }
+
+    /// Makes the node start as after a power failure, unless its cluster version is too old for
+    /// that. Returns whether it does. Call it after the replay.
+    pub fn become_uncertain(&mut self) -> bool {
+        let is_possible = self.state.metadata.rules().commits_unsynced;
+        if is_possible {
+            self.flag = DirtyFlag { level: Level::Relaxed, is_certain: false };
+        }
+        is_possible
     }
 
     /// Starts the replay after `lsn`, given the term, vote and log end at that position.

@@ -35,7 +35,7 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 19] = [
+const NODE_FILES: [&str; 20] = [
     "archive.json",
     dirty_flag::NAMES[0],
     dirty_flag::NAMES[1],
@@ -45,6 +45,7 @@ const NODE_FILES: [&str; 19] = [
     "install",
     JOIN_NAME,
     kvorum_storage::last_stop::NAME,
+    kvorum_storage::origin::NAME,
     "outdated",
     "outvoted",
     "peers",

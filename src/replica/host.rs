@@ -18,6 +18,8 @@ pub enum LogJob {
     Append(Group),
     /// Syncs the records up to this one in the background, unless `--fsync` is `always`.
     Sync(Lsn),
+    /// Stores the commit index with the next mark, because no group may follow.
+    Commit(LogIndex),
     /// Stores the dirty flag.
     Flag(DirtyFlag),
     /// Drops the segments up to an index that a snapshot covers.

@@ -133,6 +133,10 @@ impl<H: Host> Turn<'_, H> {
         if let Some(flag) = self.node().storage().take_flag_request() {
             self.host.write_log(LogJob::Flag(flag));
         }
+        let Replica { node, log, .. } = self.host.replica();
+        if let Some(index) = log.take_commit(node) {
+            self.host.write_log(LogJob::Commit(index));
+        }
         self.host.end_turn(&self.now)?;
         let out = &mut self.host.replica().out;
         if !out.replies.is_empty() {

@@ -10,6 +10,9 @@ pub const METADATA_BYTES: usize = 24;
 
 const HISTORY_ID_BYTES: usize = 6;
 
+/// The history ID of a restored state, until its first term begins.
+pub const RESTORED: u64 = 1;
+
 /// The metadata of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateMetadata {
@@ -19,7 +22,8 @@ pub struct StateMetadata {
     /// entries.
     pub places: [u8; DATABASES as usize],
     /// Distinguishes clusters that were created with the same member list, and so have the same
-    /// cluster ID. It is the log time at which the first term with a history ID began, or 0 before.
+    /// cluster ID. It is the log time at which the first term with a history ID began. Before that,
+    /// it is 0 or [`RESTORED`].
     pub history_id: u64,
 }
 
@@ -45,9 +49,16 @@ impl StateMetadata {
 
     /// Sets the history ID at the start of a term, unless the state has one.
     pub(crate) fn begin_history(&mut self, time: LogTimeMs) {
-        if self.history_id == 0 && self.rules().has_history_id {
-            self.history_id = time.0 % (1 << (8 * HISTORY_ID_BYTES));
+        if self.history_id <= RESTORED {
+            let id = time.0 % (1 << (8 * HISTORY_ID_BYTES));
+            self.history_id = if self.rules().has_history_id { id } else { 0 };
         }
+    }
+
+    /// Whether the state comes from a restore, and no term has begun since.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.history_id == RESTORED
     }
 
     /// Returns the store index of a database. Internal databases map to themselves.
@@ -100,7 +111,7 @@ impl StateMetadata {
             return Err(DecodeError::Invalid("database mapping"));
         }
         let history_id = history_id.iter().rfold(0, |id, byte| id << 8 | u64::from(*byte));
-        if history_id != 0 && !Rules::of(version).has_history_id {
+        if history_id > RESTORED && !Rules::of(version).has_history_id {
             return Err(DecodeError::Invalid("history ID"));
         }
         Ok(StateMetadata { version, places: *places, history_id })

@@ -9,6 +9,7 @@
 use std::io;
 
 use kvorum_core::Recovery;
+use kvorum_core::state::metadata::RESTORED;
 use kvorum_protocol::LogIndex;
 
 use crate::disk::Disk;
@@ -44,10 +45,10 @@ impl Stored {
         (stored.encode().as_bytes() == &*bytes).then_some(stored)
     }
 
-    /// Whether a snapshot with this ID and index cannot be of the same history. The ID is 0 until
-    /// the entry that sets it.
+    /// Whether a snapshot with this ID and index cannot be of the same history. A snapshot from
+    /// before the entry that sets the ID has none.
     fn excludes(self, id: u64, index: LogIndex) -> bool {
-        self.id != id && (id != 0 || self.index <= index)
+        self.id != id && (id > RESTORED || self.index <= index)
     }
 }
 

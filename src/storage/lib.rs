@@ -14,6 +14,7 @@
 //! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`dirty_flag`]: records that unsynced entries may have been confirmed.
 //! - [`hash_secret`]: persists the secret that determines the key order.
+//! - [`origin`]: recognizes a copy of a data directory.
 //! - [`history_id`]: recognizes a snapshot of another cluster with the same cluster ID.
 //! - [`last_stop`]: recognizes an old log of a sole voter.
 
@@ -27,6 +28,7 @@ pub mod history_id;
 pub mod last_stop;
 mod log_queue;
 mod on_demand;
+pub mod origin;
 pub mod replacement;
 pub mod reserve;
 pub mod snapshot;

@@ -39,6 +39,8 @@ pub struct LogQueue {
     grouped: Lsn,
     /// The last log index as of `grouped`.
     grouped_end: LogIndex,
+    /// The last commit index that the log has received without a group.
+    committed: LogIndex,
     /// The last record that is known to be durable.
     durable: Lsn,
     /// When the last batch was sealed.
@@ -66,6 +68,7 @@ impl LogQueue {
             waiting: Vec::new(),
             grouped: Lsn(0),
             grouped_end: LogIndex(0),
+            committed: LogIndex(0),
             durable: Lsn(0),
             sealed_at: Instant::default(),
             tails: VecDeque::new(),
@@ -124,6 +127,19 @@ impl LogQueue {
             false => committed.min(self.grouped_end),
         };
         Some(Group { records, committed })
+    }
+
+    /// Returns a new commit index, if the log has all of the node's records. A node that restarts
+    /// without it would let a leader truncate committed entries, which only a leader from an old
+    /// copy of the data does.
+    #[inline]
+    pub fn take_commit(&mut self, node: &Node) -> Option<LogIndex> {
+        let log = node.raft().log();
+        let is_due = log.committed() > self.committed && log.durable_lsn() == log.last_lsn();
+        is_due.then(|| {
+            self.committed = log.committed();
+            self.committed
+        })
     }
 
     /// Passes the log's status to the core. Returns the synced tail if it has advanced.

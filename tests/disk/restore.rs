@@ -235,6 +235,26 @@ mod slow {
     }
 
     #[test]
+    fn each_restore_of_one_backup_has_higher_versions() {
+        let temp = tempfile::tempdir().unwrap();
+        let backup = temp.path().join("backup");
+        let old = Server::start(&[]);
+        assert_eq!(old.text().ask("SET kept 1"), "OK");
+        succeeds(&["backup", "--servers", old.address(), text(&backup)]);
+        let mut highest = 0;
+        for attempt in 0..3 {
+            let directory = temp.path().join(attempt.to_string());
+            std::fs::create_dir(&directory).unwrap();
+            let (new, _) = restore_cluster(&backup, &directory, &[]);
+            let leader = new.node(new.leader());
+            assert_eq!(leader.text().ask("SET k 1"), "OK");
+            assert!(version(leader, "k") > highest, "attempt {attempt}");
+            (0..50).for_each(|_| assert_eq!(leader.text().ask("SET k 2"), "OK"));
+            highest = version(leader, "k");
+        }
+    }
+
+    #[test]
     fn versions_after_a_restore_are_higher_than_those_after_the_backup() {
         let temp = tempfile::tempdir().unwrap();
         let backup = temp.path().join("backup");

@@ -83,7 +83,7 @@ fn bug() -> Option<Bug> {
     let all =
         [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS, &Bug::OF_LINKS].concat();
     let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
-    let all = [&all[..], &Bug::OF_SHORTCUTS, &Bug::OF_DURABILITY].concat();
+    let all = [&all[..], &Bug::OF_SHORTCUTS, &Bug::OF_DURABILITY, &Bug::OF_CLOCKS].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

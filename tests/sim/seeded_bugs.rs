@@ -63,6 +63,11 @@ fn every_seeded_bug_of_a_shortcut_is_found() {
 }
 
 #[test]
+fn every_seeded_bug_of_clocks_is_found() {
+    find_all(&Bug::OF_CLOCKS, "sim/cluster/clock_witnesses.txt");
+}
+
+#[test]
 fn every_seeded_bug_of_durability_is_found() {
     find_all(&Bug::OF_DURABILITY, "sim/power_witnesses.txt");
 }

@@ -36,6 +36,9 @@ pub struct Removed<'a> {
     pub key: &'a [u8],
 }
 
+/// No lease has this name.
+const REWIND: &[u8] = b"\xffrewind";
+
 impl Removed<'_> {
     /// Returns the record of a pause that began at `since` and lasted until this entry.
     #[must_use]
@@ -47,6 +50,18 @@ impl Removed<'_> {
     #[must_use]
     pub fn paused_since(&self) -> Option<LogTimeMs> {
         (self.database == LEASES && self.key.is_empty()).then_some(LogTimeMs(self.version.0))
+    }
+
+    /// Returns the order to set log time back to `time`.
+    #[must_use]
+    pub fn rewind(time: LogTimeMs) -> Removed<'static> {
+        Removed { database: LEASES, version: LogIndex(time.0), key: REWIND }
+    }
+
+    /// Returns the new log time, if this is such an order.
+    #[must_use]
+    pub fn rewinds_to(&self) -> Option<LogTimeMs> {
+        (self.database == LEASES && self.key == REWIND).then_some(LogTimeMs(self.version.0))
     }
 }
 

@@ -117,7 +117,8 @@ pub(super) struct RestoreFlags {
     #[arg(long, conflicts_with = "point")]
     skip_damaged_values: bool,
     /// Advance the version counter by this much, so that new versions and fencing tokens are higher
-    /// than those issued after the backup; use the same value for every node
+    /// than those issued after the backup; use the same value for every node. Unless it is below
+    /// the default, the first leader adds the time since the backup
     #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN)]
     version_margin: u64,
 

@@ -191,6 +191,10 @@ impl RecoverySink for Replay {
         RecoverySink::start(&mut self.recovery, lsn, state);
     }
 
+    fn mark(&mut self, commit: LogIndex) {
+        self.recovery.committed(commit);
+    }
+
     fn record(
         &mut self,
         lsn: Lsn,

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList, NodeId};
+use kvorum_state::metadata::RESTORED;
 use kvorum_state::store::VERSION_END;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{self, Reader, SnapshotError};
@@ -49,6 +51,12 @@ impl Origin {
         Ok(Origin { cluster, index, end, state_hash: head.state_hash })
     }
 
+    /// Returns the history ID of the new state. A reduced margin is a request for low versions, so
+    /// the first leader then adds nothing to it.
+    fn history_id(&self) -> u64 {
+        if self.end.index.0 - self.index.0 >= VERSION_MARGIN { RESTORED } else { 0 }
+    }
+
     /// Like `new`, but the new log also starts above all versions in the archive.
     pub fn of_archived(archived: &Archived, margin: u64) -> Result<Origin, RestoreError> {
         let Archived { cluster, remains, highest, .. } = archived;
@@ -75,7 +83,7 @@ pub(super) fn restore_snapshot(
             head.end = origin.end;
             head.members = node.members.clone();
             head.members_index = LogIndex(0);
-            head.metadata.history_id = 0;
+            head.metadata.history_id = origin.history_id();
         };
         let mut progress = Progress::new("restore", "MiB");
         let report = |bytes: u64| progress.at(bytes >> 20, Some(total_bytes >> 20));
@@ -98,7 +106,7 @@ pub(super) fn restore_state(
     let SalvagedState { head, state, .. } = remains;
     head.end = origin.end;
     head.members = node.members.clone();
-    head.metadata.history_id = 0;
+    head.metadata.history_id = origin.history_id();
     restore(node, target, origin, |disk, cluster| {
         let mut progress = Progress::new("restore", "keys");
         let report = |keys| progress.at(keys, Some(head.keys));

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use kvorum_commands::remove_expired_import;
+use kvorum_protocol::cluster_version::RELEASE_0_1_6;
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::SETTINGS;
-use kvorum_protocol::{Command, LogIndex, Op};
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
 use kvorum_state::import::is_holding;
 use kvorum_state::store::Item;
 
@@ -27,6 +28,9 @@ const REMOVED_MORE_A_SECOND: u64 = 32;
 
 /// Maximum number of keys that one entry removes.
 const REMOVED_MAX: usize = 4096;
+
+/// Log time goes back only while at most this many expired keys await their removal.
+const REWIND_REMOVED_MAX: usize = 4 * REMOVED_MAX;
 
 /// Soft limit on the bytes of key names in one entry.
 const REMOVED_BYTES_SOFT: usize = 64 << 10;
@@ -79,9 +83,31 @@ impl Expiry {
         self.paused_until = until;
     }
 
+    /// Appends the entry that sets log time back to `time`.
+    #[cold]
+    fn rewind(&mut self, replicated: &mut ReplicatedState, now: &Now, time: LogTimeMs) {
+        // That entry removes all expired keys at once, so there must be few.
+        let store = &replicated.state.store;
+        if store.expiry().due_items(store.time()).nth(REWIND_REMOVED_MAX).is_some()
+            || replicated.raft.is_transferring()
+            || replicated.need_version(|| RELEASE_0_1_6).is_err()
+        {
+            return;
+        }
+        replicated.seal_open(now);
+        if replicated.push_expiry(Some(Removed::rewind(time))).is_some() {
+            replicated.raft.rewind(now, time);
+            replicated.update_read_time(now);
+            self.lease_clock = LeaseClock::default();
+        }
+    }
+
     /// Appends an entry that removes expired keys and leases.
     pub(crate) fn remove_expired(&mut self, replicated: &mut ReplicatedState, now: &Now) {
         self.ticked_at = now.monotonic;
+        if let Some(time) = replicated.raft.corrected_time(now) {
+            self.rewind(replicated, now, time);
+        }
         let time = replicated.state.read_time;
         replicated.state.store.skip_frozen(time);
         let leases_until = self.lease_clock.tick(replicated);

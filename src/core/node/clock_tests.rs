@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::{Member, MemberList, NodeId, Role, cluster_version};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Command, Member, MemberList, NodeId, Op, Role, cluster_version};
 
 use crate::{
     Instant, NextSegment, Node, NodeConfig, Now, Options, Output, Record, Recovery, ReplyTo,
@@ -11,7 +12,7 @@ use crate::{
 const DAY_MS: i64 = 86_400_000;
 
 /// The initial time of correct clocks.
-const START_MS: u64 = 1_790_000_000_000;
+const START_MS: u64 = 1_800_000_000_000;
 
 /// How far log time may be from where it should be: heartbeats take their time.
 const SLACK_MS: u64 = 100;
@@ -131,7 +132,7 @@ impl World {
         let leader = self.leader().expect("somebody leads");
         let now = self.now(leader);
         let to = ReplyTo::new(1, 1);
-        let command = kvorum_protocol::Command::new(kvorum_protocol::Op::Delete { key: b"k" });
+        let command = Command::new(Op::Delete { key: b"k" });
         let foretold = self.nodes[leader].replicated().log_time_now(&now);
         let _ = self.nodes[leader].write(&now, to, &command, &Options::default());
         self.turn();
@@ -140,6 +141,28 @@ impl World {
         let [time, right] =
             [last.0, START_MS + self.elapsed_ms].map(|ms| i64::try_from(ms).unwrap());
         (last.0, time - right)
+    }
+
+    /// Executes a command that writes.
+    fn call(&mut self, line: &str) {
+        let (leader, mut bytes) = (self.leader().expect("somebody leads"), Vec::new());
+        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        Call::encode(0, words.into_iter(), &mut bytes);
+        let call = Call::decode(&bytes).unwrap();
+        let (now, command) = (self.now(leader), Command::new(Op::Call(call)));
+        let _ = self.nodes[leader].write(&now, ReplyTo::new(1, 1), &command, &Options::default());
+        self.pass(100);
+    }
+
+    /// Whether the key exists, on which all nodes agree.
+    fn has(&self, key: &str) -> bool {
+        let has = |node: &Node| node.store().get(key.as_bytes()).is_some();
+        assert!(self.nodes.iter().all(|it| it.state().hash() == self.nodes[0].state().hash()));
+        has(&self.nodes[0])
+    }
+
+    fn set_clocks(&mut self, offset_ms: i64) {
+        self.offsets_ms.fill(offset_ms);
     }
 
     fn assert_right(&mut self) {
@@ -266,12 +289,90 @@ fn every_member_reads_at_the_time_of_the_leader_also_after_a_correction() {
         world.elect(0);
         for jump_ms in [0, DAY_MS, -DAY_MS] {
             world.offsets_ms.iter_mut().for_each(|offset| *offset += jump_ms);
-            world.pass(1000);
+            world.pass(11_000);
             let expected = world.now(0).wall_ms;
             for node in &world.nodes {
                 let time = node.state().read_time.0;
                 assert!(time.abs_diff(expected) <= SLACK_MS, "{offsets_ms:?}, {jump_ms}: {time}");
             }
         }
+    }
+}
+
+#[test]
+fn a_short_jump_of_all_clocks_has_no_effect() {
+    for (voters, off) in [(1, 365 * DAY_MS), (1, -DAY_MS), (3, 365 * DAY_MS), (3, -DAY_MS)] {
+        let mut world = World::new(&vec![0; voters]);
+        world.elect(0);
+        world.call("SET before v EX 3600");
+        world.set_clocks(off);
+        world.pass(500);
+        world.call("SET during v EX 5");
+        world.pass(500);
+        world.set_clocks(0);
+        world.pass(2000);
+        world.assert_right();
+        assert!(world.has("before") && world.has("during"));
+        world.pass(3000);
+        assert!(world.has("before") && !world.has("during"));
+        world.assert_never_back();
+    }
+}
+
+#[test]
+fn log_time_returns_to_corrected_clocks() {
+    for (voters, starts_wrong) in [(1, false), (1, true), (2, false), (3, false)] {
+        let mut world = World::new(&vec![if starts_wrong { 365 * DAY_MS } else { 0 }; voters]);
+        world.elect(0);
+        world.set_clocks(365 * DAY_MS);
+        world.pass(11_000);
+        assert!(world.write().1 > 364 * DAY_MS);
+        world.call("LEASE GRANT 5000");
+        world.call("SET expired v PX 50");
+        world.nodes[0].expiry.pause_expiry(Instant::NEVER);
+        world.call("SET unremoved v PX 50");
+        world.write();
+        world.set_clocks(0);
+        world.pass(2000);
+        world.assert_right();
+        world.call(&format!("SET session v PXAT {}", START_MS + 3_600_000));
+        assert!(world.has("session") && !world.has("expired") && !world.has("unremoved"));
+        assert!(world.nodes[0].store().leases.has_any(), "a lease keeps its remaining time");
+        world.pass(4000);
+        assert!(!world.nodes[0].store().leases.has_any());
+    }
+}
+
+#[test]
+fn log_time_does_not_go_back_to_a_time_that_cannot_be_right() {
+    // The log of the first leader shows that the time has passed.
+    let mut world = World::new(&[0; 3]);
+    world.elect(0);
+    world.elect(1);
+    world.set_clocks(-DAY_MS);
+    world.pass(3000);
+    world.assert_never_back();
+    // A new leader cannot tell, and trusts the clocks.
+    world.elect(2);
+    assert!(world.write().1.abs_diff(-DAY_MS) <= SLACK_MS);
+    // The release did not exist then.
+    let mut world = World::new(&[0]);
+    world.elect(0);
+    world.set_clocks(-365 * DAY_MS);
+    world.pass(3000);
+    world.assert_never_back();
+}
+
+#[test]
+fn one_clock_does_not_set_log_time_back() {
+    for voters in [2, 3] {
+        let mut world = World::new(&vec![0; voters]);
+        world.elect(0);
+        world.pass(200);
+        world.is_up[voters - 1] = voters == 2;
+        world.offsets_ms[0] = -DAY_MS;
+        world.pass(3000);
+        world.write();
+        world.assert_never_back();
     }
 }

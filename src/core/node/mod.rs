@@ -62,7 +62,7 @@ pub use status::{NodeStatus, Writers};
 /// order. `tick` is due at [`deadline`](Node::deadline), which any call may move earlier.
 ///
 /// The monotonic clock of [`Now`] drives all timeouts. The wall clock may jump; it is only an input
-/// to log time (`raft/clock.rs`), which never decreases.
+/// to log time (`raft/clock.rs`).
 ///
 /// Invariant: no message is sent before the current term and vote are durable, and acknowledgements
 /// count only for durable entries. Every promise made by this node therefore survives a crash.
@@ -96,8 +96,9 @@ impl Node {
             lists.insert(0, (LogIndex(0), config.members.clone()));
         }
         let (log, term, voted_for) = (recovery.log, recovery.term, recovery.voted_for);
-        let flag = recovery.flag;
-        let stored = Stored { log, log_capacity_bytes, term, voted_for, lists, snapshot, flag };
+        let (flag, is_restored) = (recovery.flag, recovery.state.metadata.is_restored());
+        let stored =
+            Stored { log, log_capacity_bytes, term, voted_for, lists, snapshot, flag, is_restored };
         let mut raft = Raft::new(config.for_raft(), stored);
         let first_query_id = raft.random() >> 1;
         let mut node = Node {

@@ -7,11 +7,11 @@
 //!   clocks with heartbeats, acknowledgements and votes ([`Message::Clock`]). The receiver
 //!   extrapolates each voter's last reading with its monotonic clock, even after the voter fails.
 //!   With three or more voters, no single clock can move log time, not even the leader's.
-//! - The last log time that the leader assigned, plus nine tenths of the monotonic time since. Log
-//!   time thus never decreases, and clocks that were set back gradually catch up with it.
+//! - The last log time that the leader assigned, plus nine tenths of the monotonic time since, so
+//!   that clocks which were set back gradually catch up with it.
 //!
 //! One or two voters cannot outvote a wrong clock. They use the leader's, and report its jumps to
-//! the shell.
+//! the shell. [`course`](super::course) decides which jumps log time follows.
 //!
 //! Only the leader receives the clocks of a majority. It sends its log time to the other members
 //! with its heartbeats and with each read index, and they extrapolate it for reads and dry runs.
@@ -29,6 +29,7 @@ use kvorum_protocol::peer::{Control, LeaderTime, Message};
 use kvorum_protocol::{LogTimeMs, NodeId, Term};
 
 use crate::raft::Raft;
+use crate::raft::course::{Course, JUMP_MIN_MS};
 use crate::raft::local::Local;
 use crate::raft::quorum::{majority, reached_by};
 use crate::time::{Instant, Now};
@@ -36,19 +37,16 @@ use crate::time::{Instant, Now};
 /// With at most this many voters, a wrong clock cannot be outvoted, so the leader's is used.
 const OWN_CLOCK_VOTERS_MAX: usize = 2;
 
-/// A smaller clock correction is not reported as a jump.
-const JUMP_MIN_MS: u64 = 60_000;
-
 /// A wall clock reading, and the monotonic time at which it was received.
 #[derive(Clone, Copy, Debug)]
-struct Reading {
-    ms: u64,
-    at: Instant,
+pub(super) struct Reading {
+    pub ms: u64,
+    pub at: Instant,
 }
 
 impl Reading {
     /// Extrapolates the reading to `now`.
-    fn carried_to(self, now: Instant) -> u64 {
+    pub fn carried_to(self, now: Instant) -> u64 {
         self.ms.saturating_add(whole_ms(now.since(self.at)))
     }
 
@@ -63,13 +61,15 @@ fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A jump of the local wall clock while log time depends on it.
+/// A jump of the local wall clock while log time depends on it, or a correction of log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockJump {
     /// Forward, in milliseconds.
     Forward(u64),
     /// Backward, in milliseconds.
     Back(u64),
+    /// This leader has set log time back, in milliseconds.
+    Rewound(u64),
 }
 
 impl ClockJump {
@@ -85,22 +85,24 @@ impl ClockJump {
 impl fmt::Display for ClockJump {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ClockJump::Forward(by) => {
-                let seconds = by / 1000;
-                write!(
-                    f,
-                    "the clock of this machine was set forward by {seconds} s: keys and leases \
-                     expire that much earlier"
-                )
-            }
-            ClockJump::Back(by) => {
-                let seconds = by / 1000;
-                write!(
-                    f,
-                    "the clock of this machine was set back by {seconds} s: keys and leases may \
-                     expire later"
-                )
-            }
+            ClockJump::Forward(by) => write!(
+                f,
+                "the clock of this machine was set forward by {} s: unless it is corrected at \
+                 once, keys expire that much earlier",
+                by / 1000
+            ),
+            ClockJump::Back(by) => write!(
+                f,
+                "the clock of this machine was set back by {} s; if it is right now, and no line \
+                 about log time follows, restart the node",
+                by / 1000
+            ),
+            ClockJump::Rewound(by) => write!(
+                f,
+                "log time was {} s ahead of the clocks, and follows them again: keys that have \
+                 got a TTL meanwhile expire that much later",
+                by / 1000
+            ),
         }
     }
 }
@@ -121,6 +123,8 @@ pub struct Clocks {
     /// When this node last sent its clock.
     sent_at: Option<Instant>,
     jump: Option<ClockJump>,
+    /// The course of the clocks during this leadership.
+    course: Course,
 }
 
 impl Clocks {
@@ -153,6 +157,7 @@ impl Clocks {
         now: &Now,
     ) -> LogTimeMs {
         let reached = self.reached(own, count, voters, now).unwrap_or_default();
+        let reached = self.course.limit(reached, now.monotonic);
         let extrapolated = self.assigned.map_or(0, |assigned| assigned.slowly_to(now.monotonic));
         last.max(LogTimeMs(reached.max(extrapolated)))
     }
@@ -162,22 +167,32 @@ impl Clocks {
         if voters.len() <= OWN_CLOCK_VOTERS_MAX {
             return Some(now.wall_ms);
         }
-        let time_of = |voter: &NodeId| {
+        reached_by(count, self.of_voters(own, voters, now))
+    }
+
+    /// Returns the earliest time that the clocks of a majority have not passed.
+    fn not_passed(&self, own: NodeId, voters: &[NodeId], now: &Now) -> Option<u64> {
+        let reversed = self.of_voters(own, voters, now).map(|ms| !ms);
+        reached_by(majority(voters.len()), reversed).map(|ms| !ms)
+    }
+
+    /// Returns the known clocks of `voters`.
+    fn of_voters(&self, own: NodeId, voters: &[NodeId], now: &Now) -> impl Iterator<Item = u64> {
+        voters.iter().filter_map(move |voter| {
             if *voter == own {
                 return Some(now.wall_ms);
             }
             let (_, reading) = self.others.iter().find(|(id, _)| id == voter)?;
             Some(reading.carried_to(now.monotonic))
-        };
-        reached_by(count, voters.iter().filter_map(time_of))
+        })
     }
 
-    /// Resets the extrapolation, so that a new leader starts from its log and not from an earlier
-    /// leadership.
-    pub fn reset_extrapolation(&mut self) {
+    /// Starts a leadership from the log, whose time is `last`, and not from an earlier leadership.
+    pub(super) fn begin_leadership(&mut self, last: LogTimeMs, now: &Now) {
         self.of_leader = None;
         self.assigned = None;
         self.promised = LogTimeMs(0);
+        self.course = Course::new(last, now);
     }
 
     /// Guarantees that the next batch has at least this log time, whatever clock readings arrive.
@@ -242,11 +257,18 @@ impl Local {
         self.versions.get(&member).is_some_and(|known| Rules::of(*known).exchanges_clocks)
     }
 
-    /// Checks whether the local wall clock has jumped.
+    /// Checks whether the wall clocks have jumped.
     pub(super) fn check_clock_jump(&mut self, now: &Now) {
         let jump = self.clocks.read_own(now, self.log.end().time);
         if self.election.is_voter() && self.election.voters().len() <= OWN_CLOCK_VOTERS_MAX {
             self.clocks.jump = jump.or(self.clocks.jump);
+        }
+        let voters = self.election.voters();
+        if self.election.is_leader()
+            && let Some(ms) =
+                self.clocks.reached(self.config.id, majority(voters.len()), voters, now)
+        {
+            self.clocks.course.observe(ms, now.monotonic);
         }
     }
 
@@ -271,7 +293,7 @@ impl Local {
     }
 
     /// Returns both clocks as of the last event.
-    fn last_now(&self) -> Now {
+    pub(super) fn last_now(&self) -> Now {
         let wall_ms = self.clocks.own.map_or(0, |own| own.carried_to(self.now));
         Now { monotonic: self.now, wall_ms }
     }
@@ -337,6 +359,33 @@ impl Raft {
         self.is_leader()
             || local.time_of_leader(local.now).is_some()
             || voters.len() > OWN_CLOCK_VOTERS_MAX && reached().is_some()
+    }
+
+    /// On a leader whose log time is far ahead of the clocks, returns the time to go back to.
+    #[inline]
+    pub(crate) fn corrected_time(&self, now: &Now) -> Option<LogTimeMs> {
+        let Local { clocks, election, config, log, .. } = &self.local;
+        if !self.is_leader() || !clocks.course.is_behind(log.end().time, now.monotonic) {
+            return None;
+        }
+        let time = clocks.not_passed(config.id, election.voters(), now)?;
+        inject_bug!(
+            self.local,
+            SlowestClockRewinds,
+            time = clocks.of_voters(config.id, election.voters(), now).min()?
+        );
+        let is_far = time.saturating_add(JUMP_MIN_MS) < log.end().time.0;
+        (is_far && clocks.course.may_return_to(time, now.monotonic)).then_some(LogTimeMs(time))
+    }
+
+    /// Seals the open batch with the [corrected time](Raft::corrected_time).
+    pub(crate) fn rewind(&mut self, now: &Now, time: LogTimeMs) {
+        let Local { clocks, log, election, .. } = &mut self.local;
+        clocks.jump = Some(ClockJump::Rewound(log.end().time.0 - time.0));
+        clocks.assigned = Some(Reading { ms: time.0, at: now.monotonic });
+        clocks.promised = LogTimeMs(0);
+        let staged = log.seal(election.term(), time).expect("the entry that rewinds is open");
+        self.local.keep_record(staged);
     }
 
     /// On a leader, sends its log time to a member.

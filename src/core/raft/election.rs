@@ -150,7 +150,9 @@ impl Raft {
 
     fn become_leader(&mut self) {
         let next = self.local.log.end().index.next();
-        self.local.clocks.reset_extrapolation();
+        let now = self.local.last_now();
+        self.local.clocks.begin_leadership(self.local.log.end().time, &now);
+        self.local.skip_issued_versions();
         if !self.local.election.has_quorum() {
             self.local.skip_lost_entries();
         }

@@ -11,7 +11,7 @@ use crate::raft::clock::Clocks;
 use crate::raft::dirty_flag::FlagState;
 use crate::raft::election_timer::ElectionTimer;
 use crate::raft::health::Health;
-use crate::raft::log::Log;
+use crate::raft::log::{Log, LogEnd};
 use crate::raft::membership::Membership;
 use crate::raft::outbox::{Outbox, Record};
 use crate::raft::recorder::EventRecorder;
@@ -34,6 +34,8 @@ pub(super) struct Local {
     pub(super) log: Log,
     pub(super) membership: Membership,
     pub(super) clocks: Clocks,
+    /// The end of the [restored](super::restored) snapshot, if this process has started from one.
+    pub(super) restored: Option<LogEnd>,
     pub(super) throttle: Throttle,
     pub(super) policy: Policy,
     pub(super) syncs: Syncs,

@@ -227,8 +227,7 @@ impl Log {
     }
 
     /// Seals the open batch, if it holds anything, into a record for the disk.
-    pub(super) fn seal(&mut self, term: Term, wall_ms: u64) -> Option<(Lsn, Record)> {
-        let time = self.end.time.max(LogTimeMs(wall_ms));
+    pub(super) fn seal(&mut self, term: Term, time: LogTimeMs) -> Option<(Lsn, Record)> {
         let batch = self.open.seal(term, time, self.end.crc)?;
         Some(self.stage(batch))
     }
@@ -240,7 +239,7 @@ impl Log {
     /// If the open batch has entries.
     pub(super) fn skip(&mut self, term: Term, count: u32) -> (Lsn, Record) {
         self.open.skip(count);
-        self.seal(term, 0).expect("the batch has indexes")
+        self.seal(term, self.end.time).expect("the batch has indexes")
     }
 
     /// Appends a batch received from the leader.
@@ -255,7 +254,7 @@ impl Log {
         if header.prev_crc != self.end.crc {
             return Err("a batch does not follow this log's last batch");
         }
-        if header.term < self.end.term || header.log_time < self.end.time {
+        if header.term < self.end.term {
             return Err("a batch is older than the one before it");
         }
         let staged = self.stage(batch);
@@ -708,7 +707,7 @@ mod tests {
         let mut log = Log::new(LogStart { former_end, ..LogStart::default() }, 0);
         for index in 1..=2 {
             log.push(&Command::new(Op::Noop));
-            let (lsn, _) = log.seal(Term(1), index).expect("an entry is open");
+            let (lsn, _) = log.seal(Term(1), LogTimeMs(index)).expect("an entry is open");
             assert_eq!(log.durable_claim(), former_end);
             log.mark_durable(lsn);
         }

@@ -20,6 +20,7 @@ mod announcing;
 mod capacity;
 mod clock;
 mod confirming;
+mod course;
 mod dirty_flag;
 mod election;
 mod election_timer;
@@ -41,6 +42,7 @@ mod quorum;
 mod read_lease;
 mod receive;
 mod recorder;
+mod restored;
 mod role;
 mod space;
 mod stall;
@@ -132,6 +134,8 @@ pub(crate) struct Stored {
     /// The end of the snapshot, if the log on disk does not reach it.
     pub(crate) snapshot: Option<LogEnd>,
     pub(crate) flag: DirtyFlag,
+    /// Whether the state comes from a restore, and no term has begun since.
+    pub(crate) is_restored: bool,
 }
 
 /// A change to which the application must react before it calls Raft again.
@@ -175,7 +179,9 @@ pub struct Raft {
 impl Raft {
     /// Creates a follower or learner.
     pub(crate) fn new(config: RaftConfig, stored: Stored) -> Raft {
+        let restored = LogEnd { index: stored.log.floor, ..stored.log.committed };
         let mut local = Local {
+            restored: stored.is_restored.then_some(restored),
             election: Election::new(config.id, Vec::new(), stored.term, stored.voted_for),
             election_timer: ElectionTimer::new(config.election_timeout),
             log: Log::new(stored.log, 0),
@@ -261,7 +267,7 @@ impl Raft {
     pub(crate) fn seal(&mut self, now: &Now, cluster_version: u16, limit: MemoryLimit) {
         let time = self.local.take_log_time(now, cluster_version);
         self.local.log.set_memory_limit(limit);
-        if let Some(staged) = self.local.log.seal(self.local.election.term(), time.0) {
+        if let Some(staged) = self.local.log.seal(self.local.election.term(), time) {
             self.local.keep_record(staged);
         }
     }

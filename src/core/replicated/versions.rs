@@ -179,12 +179,14 @@ impl ReplicatedState {
     /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
     /// cluster version.
     ///
-    /// A new cluster does not wait for members that have not started: it takes the highest version
-    /// that the connected ones accept. The handshake refuses an older member that starts later.
+    /// A new or restored cluster does not wait for members that have not started: it takes the
+    /// highest version that the connected ones accept. The handshake refuses an older member that
+    /// starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
         self.version_state.raised = 0;
+        let log = self.raft.log();
         let is_new =
-            self.raft.log().end().term == Term(0) && self.raft.log().committed() <= LogIndex(1);
+            log.end().term == Term(0) && log.committed() <= LogIndex(1) || self.raft.is_restored();
         let oldest =
             self.versions().oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
         inject_bug!(self, NewClusterIgnoresMembers, oldest = None);

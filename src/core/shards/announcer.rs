@@ -14,8 +14,8 @@ use kvorum_protocol::ClusterId;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::peer::generation;
 use kvorum_protocol::shards::{
-    Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
-    Users,
+    Announcement, Group, GroupMember, HOLD_MS_MAX, Map, Move, MoveState, ROOT, Record, Step,
+    StepError, User, Users,
 };
 use kvorum_state::store::Store;
 
@@ -288,8 +288,10 @@ impl Shards {
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {
             match schedule.held_until_ms.saturating_sub(replicated.state.read_time.0) {
-                0 => _ = leader.append_step(replicated, Step::Hold(0)),
-                left_ms => leader.wake(replicated.raft.now().after(Duration::from_millis(left_ms))),
+                left_ms @ 1..=HOLD_MS_MAX => {
+                    leader.wake(replicated.raft.now().after(Duration::from_millis(left_ms)));
+                }
+                _ => _ = leader.append_step(replicated, Step::Hold(0)),
             }
         }
         if self.description.revision == 0 {

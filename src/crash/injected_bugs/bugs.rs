@@ -173,6 +173,8 @@ pub enum Bug {
     LeadersClockDecides,
     /// Log time follows whichever clock is ahead of the others.
     FastestClockDecides,
+    /// Log time goes back to the clock that is behind the others.
+    SlowestClockRewinds,
     /// Each node expires keys by its own clock.
     OwnClockEndsKeys,
     /// A read expires a key by the leader's clock, without a log entry.
@@ -395,6 +397,9 @@ impl Bug {
         Bug::ReadNotPinned,
         Bug::PinnedWriteResent,
     ];
+
+    /// The bugs that need a majority of wrong clocks.
+    pub const OF_CLOCKS: [Bug; 1] = [Bug::SlowestClockRewinds];
 
     /// The bugs of commits before a sync, which need power failures.
     pub const OF_DURABILITY: [Bug; 10] = [

@@ -51,6 +51,16 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Replaces the revision of a keyspace that is in use by a higher one, and compacts there.
+    pub fn skip_revisions(mut self, higher: impl FnOnce(u64) -> u64) {
+        if self.keyspace.is_used {
+            let head = &mut self.keyspace.head;
+            head.revision = higher(head.revision.cast_unsigned()).cast_signed();
+            head.compacted = head.revision;
+            self.store_head();
+        }
+    }
+
     fn execute(&mut self, write: &Write, reply: &mut Vec<u8>) -> Result<(), Error> {
         let budget = &mut Budget::of_txn();
         if matches!(write, Write::Put(_) | Write::DeleteRange(_) | Write::Txn(_) | Write::Enter(_))

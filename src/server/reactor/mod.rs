@@ -397,6 +397,7 @@ impl Host for Reactor {
             LogJob::Reserve(batch_bytes) => self.group.log.make_space(batch_bytes),
             LogJob::Append(group) => self.group.log.submit(group),
             LogJob::Sync(upto) => self.group.log.request_sync(upto),
+            LogJob::Commit(index) => self.group.log.set_commit(index),
             LogJob::Flag(flag) => self.group.log.store_flag(flag),
             LogJob::Release(upto) => self.group.log.release(upto),
             LogJob::Budget(budget) => self.group.log.set_budget(budget),

@@ -7,8 +7,9 @@ use std::thread::JoinHandle;
 use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
 use kvorum_core::Node;
+use kvorum_state::metadata::RESTORED;
 use kvorum_storage::disk::Disk;
-use kvorum_storage::{history_id, last_stop, wal};
+use kvorum_storage::{history_id, last_stop, origin, wal};
 
 use crate::threads;
 
@@ -24,7 +25,7 @@ pub struct StoredVersion {
 impl StoredVersion {
     /// Starts at the version of an empty directory.
     pub fn new(disk: Arc<dyn Disk>) -> StoredVersion {
-        StoredVersion { disk, version: OLDEST, history_id: 0, writers: Vec::new() }
+        StoredVersion { disk, version: OLDEST, history_id: RESTORED, writers: Vec::new() }
     }
 
     /// Logs a new version, and guards the directory against older releases.
@@ -65,8 +66,12 @@ impl StoredVersion {
         self.write(loss, move |disk| wal::guard(disk, version));
     }
 
-    /// Records the end of a sole voter's log, which is closed.
+    /// Outdates the copies of the directory, and records the end of a sole voter's closed log.
     pub fn note_stop(&self, node: &Node) {
+        // A copy that could not store its dirty flag must be recognized again.
+        if !origin::is_copy(&*self.disk) {
+            _ = origin::renew(&*self.disk);
+        }
         if node.leads()
             && node.raft().voters().len() == 1
             && let Err(error) = last_stop::keep(&*self.disk, node.raft().log().committed())

@@ -316,7 +316,7 @@ impl History {
     fn is_outdated(&self) -> bool {
         let time = |segment: &Segment| segment.batch.header().log_time.0;
         match (self.segments.front(), self.segments.back(), self.ms_max) {
-            (Some(oldest), Some(newest), Some(ms)) => time(newest) - time(oldest) > ms,
+            (Some(oldest), Some(newest), Some(ms)) => time(newest).abs_diff(time(oldest)) > ms,
             _ => false,
         }
     }

@@ -162,7 +162,6 @@ impl Session {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Use {
     index: LogIndex,
-    time: LogTimeMs,
     session: LogIndex,
 }
 
@@ -294,8 +293,7 @@ impl Sessions {
     /// Inserts an existing session, for example from a snapshot.
     pub fn load(&mut self, id: LogIndex, session: Session) {
         self.sums.add(id, &session);
-        let (index, time) = (session.last_used, session.last_time);
-        self.by_use.push(Reverse(Use { index, time, session: id }));
+        self.by_use.push(Reverse(Use { index: session.last_used, session: id }));
         self.table.insert(id, session);
     }
 
@@ -377,21 +375,23 @@ impl Sessions {
         loop {
             let Some(mut front) = self.by_use.peek_mut() else { return };
             let Reverse(queued) = *front;
-            let is_full = window.is_some_and(|window| {
-                self.table.len() >= self.bounds.sessions
-                    || self.sums.slots + window > self.bounds.slots
-            });
-            if !is_full && !self.bounds.is_over(queued.time, time) {
-                return;
-            }
             let Some(slot) = self.table.slot_of(queued.session) else {
                 PeekMut::pop(front);
                 continue;
             };
-            let &Session { last_used: index, last_time: time, .. } = self.table.at(slot);
+            // Stale entries must decide nothing: a node that has loaded a snapshot has none.
+            let &Session { last_used: index, last_time, .. } = self.table.at(slot);
             if index > queued.index {
-                *front = Reverse(Use { index, time, session: queued.session });
+                *front = Reverse(Use { index, session: queued.session });
                 continue;
+            }
+            let is_full = window.is_some_and(|window| {
+                self.table.len() >= self.bounds.sessions
+                    || self.sums.slots + window > self.bounds.slots
+            });
+            // A last use in the future is from before a correction of log time.
+            if !is_full && time.0.abs_diff(last_time.0) <= self.bounds.idle_ms {
+                return;
             }
             PeekMut::pop(front);
             self.end(slot);

@@ -40,6 +40,11 @@ impl Clock {
         self.time = self.time.max(time);
     }
 
+    /// Sets the log time back.
+    pub(crate) fn rewind(&mut self, time: LogTimeMs) {
+        self.time = self.time.min(time);
+    }
+
     /// Sets the store's time to 0 within an entry, so that expired keys exist again.
     pub(crate) fn suspend_expiry(&mut self) {
         self.suspended_at.get_or_insert(std::mem::take(&mut self.time));

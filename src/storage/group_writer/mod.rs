@@ -121,6 +121,11 @@ impl GroupWriter {
         self.writer.stage_all(&group.records, group.committed);
     }
 
+    /// Stores the commit index with the next group or mark.
+    pub fn set_commit(&mut self, index: LogIndex) {
+        self.writer.set_commit(index);
+    }
+
     /// Writes as many staged records as fit. Call `sync` next.
     ///
     /// # Errors

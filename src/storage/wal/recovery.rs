@@ -42,6 +42,9 @@ pub trait RecoverySink {
         record: &RecordView<'_>,
     ) -> Result<(), ReplayError>;
 
+    /// Receives the commit index of a mark. Implementing it is optional.
+    fn mark(&mut self, _commit: LogIndex) {}
+
     /// Reports the bytes read so far, about once per megabyte.
     fn progress(&mut self, done_bytes: u64, total_bytes: u64);
 }
@@ -83,6 +86,10 @@ impl RecoverySink for Recovery {
             }
             RecordView::State { .. } | RecordView::Mark => Ok(()),
         }
+    }
+
+    fn mark(&mut self, commit: LogIndex) {
+        self.committed(commit);
     }
 
     fn progress(&mut self, _done_bytes: u64, _total_bytes: u64) {}
@@ -178,7 +185,7 @@ fn finish_repair(
     Plan::finish(disk)
 }
 
-/// Adapts a `RecoverySink` to a `Visitor`, omitting marks and state records.
+/// Adapts a `RecoverySink` to a `Visitor`.
 pub(super) struct Replay<'a> {
     sink: &'a mut dyn RecoverySink,
     /// Whether `start` has been called on the sink.
@@ -203,6 +210,7 @@ impl Visitor for Replay<'_> {
     fn record(&mut self, found: &FoundRecord<'_>) -> Result<(), VisitError> {
         let FoundRecord { header, record, .. } = found;
         if repeats(header.kind) {
+            self.sink.mark(header.commit);
             return Ok(());
         }
         self.sink.record(header.lsn, header.commit, record).map_err(VisitError::Replay)

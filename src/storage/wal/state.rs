@@ -31,8 +31,6 @@ pub enum Discontinuity {
     },
     /// The batch is older than the one before it, or of a term that was never entered.
     BatchTerm(Term),
-    /// Log time goes back.
-    LogTime,
     /// The term goes back, or a vote changes within its term.
     Vote {
         /// The current term.
@@ -76,7 +74,6 @@ impl fmt::Display for Discontinuity {
             Discontinuity::BatchTerm(term) => {
                 write!(f, "a batch of term {term} is out of order")
             }
-            Discontinuity::LogTime => f.write_str("the log time decreases"),
             Discontinuity::Vote { term, found } => {
                 write!(f, "a vote in term {found} conflicts with the earlier vote in term {term}")
             }
@@ -109,9 +106,6 @@ impl LogState {
         }
         if header.term < self.end.term || header.term > self.term {
             return Err(Discontinuity::BatchTerm(header.term));
-        }
-        if header.log_time < self.end.time {
-            return Err(Discontinuity::LogTime);
         }
         self.end = LogEnd {
             index: header.last_index(),
@@ -231,7 +225,6 @@ mod tests {
         let chain = Discontinuity::Batch { expected: LogIndex(3), found: LogIndex(3) };
         assert_eq!(state.batch(&batch(3, 2, 5, 7)), Err(chain));
         assert_eq!(state.batch(&batch(3, 1, 5, 101)), Err(Discontinuity::BatchTerm(Term(1))));
-        assert_eq!(state.batch(&batch(3, 2, 4, 101)), Err(Discontinuity::LogTime));
         state.batch(&batch(3, 2, 5, 101)).unwrap();
     }
 

@@ -94,6 +94,82 @@ fn bring_back(cluster: &Cluster, id: usize, copy: &Path) {
     fs::rename(copy, cluster.data(id)).unwrap();
 }
 
+/// Like `bring_back`, for a copy that the node cannot recognize.
+fn bring_back_as_volume_snapshot(cluster: &Cluster, id: usize, copy: &Path) {
+    fs::remove_file(copy.join("origin")).unwrap();
+    bring_back(cluster, id, copy);
+}
+
+/// Returns a stopped cluster, in which only the nodes 1 and 2 have the key `invoice` in their last
+/// entry, and an earlier copy of node 2.
+fn cluster_with_a_write_on_two_nodes() -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::start(3);
+    assert_works(&cluster);
+    cluster.wait_until_applied(&[1, 2, 3]);
+    [2, 3].into_iter().for_each(|id| _ = cluster.terminate(id));
+    let copy = copy_of(&cluster, 2);
+    cluster.start_node(2);
+    assert_eq!(cluster.text(cluster.leader()).ask("SET invoice paid"), "OK");
+    cluster.wait_until_applied(&[1, 2]);
+    let follower = cluster.followers()[0];
+    [follower, 3 - follower].into_iter().for_each(|id| _ = cluster.terminate(id));
+    (cluster, copy)
+}
+
+#[test]
+fn a_copied_voter_elects_no_leader_without_the_node_that_has_a_write() {
+    for overwrites in [false, true] {
+        let (mut cluster, copy) = cluster_with_a_write_on_two_nodes();
+        match overwrites {
+            true => _ = succeeds(Command::new("cp").arg("-aT").args([&copy, &cluster.data(2)])),
+            false => bring_back(&cluster, 2, &copy),
+        }
+        cluster.start_node(3);
+        // The second start has no copy to recognize any more.
+        for _ in 0..2 {
+            cluster.start_node(2);
+            until("the nodes await node 1", || {
+                cluster.text(2).ask("STATUS").contains("awaiting_voters").then_some(())
+            });
+            cluster.terminate(2);
+        }
+        cluster.start_node(1);
+        assert_eq!(cluster.text(cluster.leader()).ask("GET invoice"), "VALUE paid");
+    }
+}
+
+#[test]
+fn voters_that_have_all_moved_to_new_disks_keep_their_data() {
+    let (mut cluster, _) = cluster_with_a_write_on_two_nodes();
+    for id in 1..=3 {
+        bring_back(&cluster, id, &copy_of(&cluster, id));
+    }
+    (1..=3).for_each(|id| cluster.start_node(id));
+    assert_eq!(cluster.text(cluster.leader()).ask("GET invoice"), "VALUE paid");
+    cluster.wait_until_applied(&[1, 2, 3]);
+    assert_works(&cluster);
+}
+
+#[test]
+fn a_node_never_truncates_its_last_committed_entry() {
+    let (mut cluster, copy) = cluster_with_a_write_on_two_nodes();
+    let former_term = fs::read_to_string(cluster.data(1).join("peers")).unwrap();
+    let terms = former_term.lines().filter_map(|it| it.rsplit_once(' ')?.1.parse::<u64>().ok());
+    let former_term = terms.filter(|term| *term < 1000).max().unwrap();
+    bring_back_as_volume_snapshot(&cluster, 2, &copy);
+    [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+    while cluster.node(cluster.leader()).status_number("term") <= former_term + 1 {
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        cluster.start_node(leader);
+    }
+    assert_works(&cluster);
+    // Node 2 would otherwise be rejected.
+    fs::remove_file(cluster.data(1).join("peers")).unwrap();
+    let exit = cluster.start_and_fail(1);
+    assert!(exit.error_line().contains("lacks writes that this node"), "{exit:?}");
+}
+
 #[test]
 fn a_rejected_copy_stays_out_without_its_peers_until_its_files_are_replaced() {
     let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
@@ -249,7 +325,7 @@ mod slow {
             cluster.kill(3);
             cluster.terminate(1);
 
-            bring_back(&cluster, 3, &copy);
+            bring_back_as_volume_snapshot(&cluster, 3, &copy);
             [2, 3].into_iter().for_each(|id| cluster.start_node(id));
             while cluster.node(cluster.leader()).status_number("term") <= former_term {
                 let leader = cluster.leader();

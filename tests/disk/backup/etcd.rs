@@ -89,6 +89,20 @@ fn each_restore_advances_the_revision_and_compacts_the_history() {
 }
 
 #[test]
+fn each_restore_of_one_backup_starts_at_a_higher_revision() {
+    let directory = tempfile::tempdir().unwrap();
+    let (backup, path) = (write_backup(directory.path()), |name| directory.path().join(name));
+    let revisions = [("a", "b"), ("c", "d")].map(|(data, read)| {
+        works(&["restore", text(&backup), "--data", text(&path(data))]);
+        let mut server = Server::start_in(&path(data), &[]);
+        assert_eq!(server.text().ask("SET k v"), "OK");
+        server.terminate();
+        restore(&path(data), &path(read)).etcd().revision()
+    });
+    assert!(revisions[0] < revisions[1], "{revisions:?}");
+}
+
+#[test]
 fn the_release_of_version_6_makes_backups_while_the_keyspace_is_unused() {
     let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
     let path = |name| directory.path().join(name);

@@ -199,6 +199,10 @@ impl RecoverySink for Observed {
         RecoverySink::start(&mut self.recovery, lsn, state);
     }
 
+    fn mark(&mut self, commit: LogIndex) {
+        self.recovery.committed(commit);
+    }
+
     fn record(
         &mut self,
         lsn: Lsn,

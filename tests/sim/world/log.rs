@@ -102,6 +102,10 @@ impl LogThread {
         Ok(self.records.drain(..count).collect())
     }
 
+    pub fn set_commit(&mut self, index: LogIndex) {
+        self.writer.set_commit(index);
+    }
+
     pub fn request_sync(&mut self, upto: Lsn) {
         self.writer.request_sync(upto);
     }

@@ -13,7 +13,7 @@ pub const MILLISECOND: Time = 1_000_000;
 pub const SECOND: Time = 1_000_000_000;
 
 /// The wall-clock time at which every run begins, in 2026.
-const WALL_START_MS: u64 = 1_790_000_000_000;
+const WALL_START_MS: u64 = 1_800_000_000_000;
 
 /// Returns the reading of a correct wall clock.
 pub fn right_ms(time: Time) -> u64 {

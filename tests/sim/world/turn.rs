@@ -87,6 +87,7 @@ impl<T: Test> Host for SimulatedHost<'_, T> {
             LogJob::Reserve(batch_bytes) => self.process.log.make_space(batch_bytes),
             LogJob::Budget(budget) => self.process.log.set_budget(budget),
             LogJob::Sync(upto) => self.process.log.request_sync(upto),
+            LogJob::Commit(index) => return self.process.log.set_commit(index),
             LogJob::Flag(flag) => {
                 let duration = self.world.draw_sync_time(self.place);
                 self.world.schedule_for(self.place, duration, ProcessEvent::StoreFlag(flag));

@@ -329,8 +329,7 @@ fn batch_bytes(bytes: &[u8]) -> Result<usize, DecodeError> {
     }
 }
 
-/// Checks that a batch continues the previous one, or `prev`, in index, term, log time and checksum
-/// chain.
+/// Checks that a batch continues the previous one, or `prev`, in index, term and checksum chain.
 fn check_follows(append: &Append, batch: &Batch) -> Result<(), DecodeError> {
     let header = batch.header();
     let (end, end_term) = match append.batches.last().map(Batch::header) {
@@ -338,9 +337,6 @@ fn check_follows(append: &Append, batch: &Batch) -> Result<(), DecodeError> {
         Some(before) => {
             if header.prev_crc != before.crc {
                 return Err(DecodeError::Invalid("batch chain"));
-            }
-            if header.log_time < before.log_time {
-                return Err(DecodeError::Invalid("log time"));
             }
             (before.last_index(), before.term)
         }

@@ -17,7 +17,7 @@ use kvorum_state::store::tier::Tiering;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
-use kvorum_storage::{dirty_flag, hash_secret, history_id, last_stop};
+use kvorum_storage::{dirty_flag, hash_secret, history_id, last_stop, origin};
 
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
@@ -188,8 +188,27 @@ fn read(
     remove_unused_links(&**disk);
     // The file rarely exists.
     _ = disk.remove(VERIFY_NAME);
-    let Replay { recovery, log_bytes, .. } = replay;
+    let Replay { mut recovery, log_bytes, .. } = replay;
+    distrust_copy(&**disk, &mut recovery);
     Ok(Data { writer, recovery, snapshots, log_bytes })
+}
+
+/// Makes the node uncertain if its files are a copy, which may lack entries that it has confirmed.
+fn distrust_copy(disk: &dyn Disk, recovery: &mut Recovery) {
+    let mut stored = Ok(());
+    if origin::is_copy(disk) && recovery.become_uncertain() {
+        log::warn!(
+            "the files in {} are a copy, and may lack writes after index {}; until the node has \
+             caught up with a leader, it helps to elect one only if all voters take part",
+            disk.path("").display(),
+            recovery.last_index()
+        );
+        stored = dirty_flag::store(disk, recovery.flag);
+    }
+    // On a full disk, the next start comes to the same result.
+    if let Err(error) = stored.and_then(|()| origin::renew(disk)) {
+        log::debug!("cannot write {}: {error}", disk.path(origin::NAME).display());
+    }
 }
 
 /// The snapshots of a directory.
@@ -352,6 +371,10 @@ impl RecoverySink for Replay {
         }
         self.manager.progress();
         self.recovery.record(lsn, commit, record)
+    }
+
+    fn mark(&mut self, commit: LogIndex) {
+        self.recovery.committed(commit);
     }
 
     fn progress(&mut self, done_bytes: u64, total_bytes: u64) {

@@ -52,6 +52,7 @@ struct Mailbox {
     /// The records up to this one must be synced.
     sync: Option<Lsn>,
     synced: Option<Synced>,
+    committed: Option<LogIndex>,
     flag: Option<DirtyFlag>,
     status: Option<Result<LogStatus, WalError>>,
     timing: SyncTiming,
@@ -174,6 +175,11 @@ impl LogThread {
     /// Requests a background sync of the records up to `upto`.
     pub fn request_sync(&mut self, upto: Lsn) {
         self.shared.order(|mailbox| mailbox.sync = Some(upto));
+    }
+
+    /// Passes the commit index for the next mark. The thread wakes for that anyway.
+    pub fn set_commit(&mut self, index: LogIndex) {
+        self.shared.lock().committed = Some(index);
     }
 
     /// Stores the dirty flag.
@@ -379,9 +385,12 @@ impl LogLoop {
         }
     }
 
-    fn next_task(&self, wake_at: Option<Instant>) -> Task {
+    fn next_task(&mut self, wake_at: Option<Instant>) -> Task {
         let mut mailbox = self.shared.lock();
         loop {
+            if let Some(index) = mailbox.committed.take() {
+                self.log.set_commit(index);
+            }
             // These come first, because back-to-back groups would starve them.
             if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
                 return Task::MakeSpace(batch_bytes);

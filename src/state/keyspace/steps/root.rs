@@ -113,7 +113,8 @@ impl Steps<'_, '_> {
 
     /// Starts each move whose groups have no earlier one to wait for.
     pub(super) fn dispatch(&self, schedule: &mut Schedule) {
-        if schedule.held_until_ms > self.keys.store.time().0 {
+        // A longer hold is from before a correction of log time.
+        if let 1..=HOLD_MS_MAX = schedule.held_until_ms.saturating_sub(self.keys.store.time().0) {
             return;
         }
         schedule.held_until_ms = 0;

@@ -260,6 +260,7 @@ impl Writer {
     /// If `commit` is past the end of the log.
     pub fn set_commit(&mut self, commit: LogIndex) {
         assert!(commit <= self.staged_state.end.index, "committed {commit} is not in the log");
+        self.marked &= commit <= self.commit;
         self.commit = self.commit.max(commit);
     }
 

@@ -82,14 +82,13 @@ impl Effects {
 
     fn open(&mut self, index: LogIndex, time: LogTimeMs, window: u32) {
         let idle_ms = self.bounds.idle_ms;
-        self.alive.retain(|_, session| time.0 - session.last_time.0 <= idle_ms);
         let fits = |alive: &BTreeMap<LogIndex, Alive>| {
             let slots: usize = alive.values().map(|session| session.window as usize).sum();
             alive.len() < self.bounds.sessions && slots + window as usize <= self.bounds.slots
         };
-        while !fits(&self.alive) {
-            let oldest = self.alive.iter().min_by_key(|(_, session)| session.last_used);
-            let Some((&oldest, _)) = oldest else { break };
+        while let Some((&oldest, session)) = self.alive.iter().min_by_key(|it| it.1.last_used)
+            && (!fits(&self.alive) || time.0.abs_diff(session.last_time.0) > idle_ms)
+        {
             self.alive.remove(&oldest);
         }
         let session = Alive { window, last_used: index, last_time: time, highest: 0 };
@@ -100,7 +99,7 @@ impl Effects {
     fn is_new(&mut self, name: SessionSequence, index: LogIndex, time: LogTimeMs) -> bool {
         let id = LogIndex(name.session);
         let Some(session) = self.alive.get_mut(&id) else { return false };
-        if time.0 - session.last_time.0 > self.bounds.idle_ms {
+        if time.0.saturating_sub(session.last_time.0) > self.bounds.idle_ms {
             self.alive.remove(&id);
             return false;
         }

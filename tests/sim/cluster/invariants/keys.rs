@@ -64,11 +64,15 @@ pub struct Keys {
     outlines: Vec<(LogIndex, bool, StreamModel)>,
     /// The last index and the log time of each batch.
     times: Vec<(LogIndex, LogTimeMs)>,
+    /// The entries that have set the time back, and the time before each.
+    rewinds: Vec<(LogIndex, LogTimeMs)>,
 }
 
 impl Keys {
     /// The entries up to `last` have this log time.
     pub fn advance(&mut self, last: LogIndex, time: LogTimeMs) {
+        let before = self.times.last().map(|(_, before)| *before).filter(|before| *before > time);
+        self.rewinds.extend(before.map(|before| (last, before)));
         self.times.push((last, time));
     }
 
@@ -82,7 +86,14 @@ impl Keys {
         let changes = self.changes.get(key)?;
         let next = changes.partition_point(|(at, _)| *at <= index);
         let item = changes[..next].last()?.1.as_ref()?;
-        item.deadline.is_none_or(|deadline| deadline > time).then_some(item)
+        (!self.has_expired(item, index, time)).then_some(item)
+    }
+
+    /// Whether an item has expired at `index` and `time`, or before the time was set back.
+    fn has_expired(&self, item: &Item, index: LogIndex, time: LogTimeMs) -> bool {
+        let rewinds = self.rewinds.iter().filter(|(at, _)| item.version < *at && *at <= index);
+        let latest = rewinds.map(|(_, before)| *before).fold(time, Ord::max);
+        item.deadline.is_some_and(|deadline| deadline <= latest)
     }
 
     /// `SET` of all protocols.
@@ -234,7 +245,7 @@ impl Keys {
     /// Returns the changes of a target's keys after `position`, up to `last`, by key and then in
     /// order.
     pub fn written(&self, target: &Target, position: LogIndex, last: LogIndex) -> Vec<Written<'_>> {
-        let now = self.times.last().map_or(LogTimeMs(0), |(_, time)| *time);
+        let (end, now) = self.times.last().copied().unwrap_or_default();
         let mut written = Vec::new();
         for (key, changes) in &self.changes {
             if !target.contains(0, key.as_bytes()) {
@@ -245,9 +256,8 @@ impl Keys {
                 let value = |at: usize| changes[at].1.as_ref().map(|item| item.value.as_str());
                 let has_same_value = at > 0 && value(at) == value(at - 1);
                 let (version, item) = &changes[at];
-                let deadline = item.as_ref().and_then(|item| item.deadline);
-                let is_over =
-                    at + 1 < changes.len() || deadline.is_some_and(|deadline| deadline <= now);
+                let is_over = at + 1 < changes.len()
+                    || item.as_ref().is_some_and(|it| self.has_expired(it, end, now));
                 let (version, may_be_skipped) = (*version, has_same_value && is_over);
                 written.push(Written { version, key, value: value(at), may_be_skipped });
             }
@@ -260,8 +270,7 @@ impl Keys {
         let Some(changes) = self.changes.get(key) else { return false };
         let next = changes.partition_point(|(at, _)| *at < index);
         let item = changes[..next].last().and_then(|(_, item)| item.as_ref());
-        let deadline = item.and_then(|item| item.deadline);
-        deadline.is_some_and(|deadline| deadline <= self.time_at(index))
+        item.is_some_and(|item| self.has_expired(item, index, self.time_at(index)))
     }
 
     /// Returns the first difference between the last state and a node's store.

@@ -102,6 +102,12 @@ impl Locks {
         for removed in removal.iter().filter(|removed| removed.database == LEASES) {
             if let Some(since) = removed.paused_since() {
                 self.outage(since);
+            } else if let Some(time) = removed.rewinds_to() {
+                let earlier = |it: LogTimeMs| LogTimeMs(it.0 + time.0 - self.previous.0);
+                (self.leases.values_mut().chain(self.etcd.values_mut()))
+                    .for_each(|lease| lease.deadline = earlier(lease.deadline));
+                (self.restarted, self.resumed) =
+                    (self.restarted.map(earlier), self.resumed.map(earlier));
             } else if let Some(id) = etcd_id_of(removed.key) {
                 let Some(lease) = self.etcd.remove(&id) else { continue };
                 match self.extended(lease) {

@@ -86,7 +86,7 @@ impl Invariants {
     pub fn seals(&mut self, place: Place, lsn: Lsn, record: &Record) -> Checked {
         if let Record::Batch(batch) = record {
             let is_new = self.matching.appends(batch)?;
-            clocks::never_goes_back(place, batch.header(), &self.sealed[place])?;
+            clocks::never_goes_back(place, batch, &self.sealed[place])?;
             if is_new {
                 self.clocks.gives(place, batch.header(), &self.sealed[place])?;
                 self.promises.logged(batch)?;
