@@ -76,17 +76,20 @@ fn aborting_a_node_names_the_entry_that_hangs() {
 /// Restores three nodes from one source, and starts them.
 fn restore_cluster(source: &Path, temp: &Path, flags: &[&str]) -> (Cluster, String) {
     let mut cluster = Cluster::prepare(3, 0, &[]);
-    let member = |id| format!("--member={id}={}/{}", cluster.address(id), cluster.peer_address(id));
-    let members = [1, 2, 3].map(member);
     let mut output = String::new();
     for id in 1..=3 {
-        let (data, number) = (temp.join(format!("new{id}")), id.to_string());
-        let own = ["restore", text(source), "--data", text(&data), "--id", &number];
-        output = succeeds(&[&own, flags, &members.each_ref().map(String::as_str)].concat());
-        cluster.keep_data_in(id, data);
+        cluster.keep_data_in(id, temp.join(format!("new{id}")));
+        output = restore_node(&cluster, id, source, flags);
         cluster.start_node(id);
     }
     (cluster, output)
+}
+
+fn restore_node(cluster: &Cluster, id: usize, source: &Path, flags: &[&str]) -> String {
+    let member = |id| format!("--member={id}={}/{}", cluster.address(id), cluster.peer_address(id));
+    let (members, data, number) = ([1, 2, 3].map(member), cluster.data(id), id.to_string());
+    let own = ["restore", text(source), "--data", text(&data), "--id", &number];
+    succeeds(&[&own, flags, &members.each_ref().map(String::as_str)].concat())
 }
 
 #[test]
@@ -251,6 +254,30 @@ mod slow {
             assert!(version(leader, "k") > highest, "attempt {attempt}");
             (0..50).for_each(|_| assert_eq!(leader.text().ask("SET k 2"), "OK"));
             highest = version(leader, "k");
+        }
+    }
+
+    #[test]
+    fn a_node_of_an_earlier_restore_neither_joins_nor_stops_the_next_one() {
+        let temp = tempfile::tempdir().unwrap();
+        let (backup, old) = (temp.path().join("backup"), Server::start(&[]));
+        succeeds(&["backup", "--servers", old.address(), text(&backup)]);
+        let (mut cluster, _) = restore_cluster(&backup, temp.path(), &[]);
+        assert_eq!(cluster.text(cluster.leader()).ask("SET attempt first"), "OK");
+        cluster.wait_until_applied(&[1, 2, 3]);
+        (1..=3).for_each(|id| _ = cluster.terminate(id));
+        for id in [1, 2] {
+            std::fs::remove_dir_all(cluster.data(id)).unwrap();
+            restore_node(&cluster, id, &backup, &[]);
+            cluster.start_node(id);
+        }
+        assert_eq!(cluster.text(cluster.leader()).ask("SET attempt second"), "OK");
+        cluster.start_node(3);
+        crate::support::until("node 3 finds no leader", || {
+            cluster.text(3).ask("STATUS").contains("no_leader").then_some(())
+        });
+        for id in [1, 2] {
+            assert_eq!(cluster.text(id).ask("GET attempt"), "VALUE second");
         }
     }
 

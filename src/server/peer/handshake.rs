@@ -37,6 +37,9 @@ const ACCEPTS_PER_TURN: usize = 16;
 /// Delay before accepting again after an error.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+const OTHER_RESTORE: &str =
+    "it is from another restore of the backup; stop it, and restore it anew";
+
 impl Peers {
     // Dialing
 
@@ -276,7 +279,7 @@ impl Peers {
             Ok(Step::Ready) => self.joined(link, now, node),
             Err(Failure::Malformed(error)) => Err(End::Malformed(error)),
             Err(Failure::Refuses(refusal)) => Err(End::Refuses(refusal)),
-            Err(Failure::Refused { refusal, is_authentic }) => {
+            Err(Failure::Refused { mut refusal, is_authentic }) => {
                 let theirs = match stage {
                     Stage::Dialing(dialer) => dialer.theirs(),
                     Stage::Accepting(acceptor) => acceptor.theirs(),
@@ -284,7 +287,12 @@ impl Peers {
                 };
                 // The rejection may come from an identically configured cluster at the member's old
                 // address.
-                let is_another = theirs.is_some_and(|theirs| self.known.is_another(&theirs));
+                let mut is_another = theirs.as_ref().is_some_and(|it| self.known.is_another(it));
+                let is_restored = self.roster.committed().0 == LogIndex(0);
+                if is_restored && theirs.is_some_and(|it| self.known.contradicts(&it)) {
+                    is_another = true;
+                    refusal.sentence = OTHER_RESTORE.into();
+                }
                 Err(End::Refused { refusal, is_authentic: is_authentic && !is_another })
             }
         }

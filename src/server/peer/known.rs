@@ -165,6 +165,14 @@ impl Known {
         voter.is_some_and(|voter| voter.incarnation != theirs.incarnation)
     }
 
+    /// Whether a peer knows another data directory for one of the voters in this table.
+    pub fn contradicts(&self, theirs: &Introduction) -> bool {
+        let differs = |&(id, incarnation): &DirectoryId| {
+            self.voters.get(&id).is_some_and(|voter| voter.incarnation != incarnation)
+        };
+        theirs.known.iter().any(differs)
+    }
+
     /// The incarnations, for an introduction.
     pub fn incarnations(&self) -> Vec<(NodeId, u64)> {
         self.voters.iter().map(|(id, voter)| (*id, voter.incarnation)).collect()
