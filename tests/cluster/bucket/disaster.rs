@@ -124,6 +124,11 @@ mod programs {
     }
 
     #[test]
+    fn real_minio_returns_a_store() {
+        Bucket::on_minio().iter().for_each(survives_the_loss_of_all_machines);
+    }
+
+    #[test]
     fn real_moto_returns_a_store() {
         Bucket::on_moto().iter().for_each(survives_the_loss_of_all_machines);
     }

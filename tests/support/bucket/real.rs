@@ -38,6 +38,21 @@ impl Bucket {
         Some(Bucket::on(&mut weed, directory, address))
     }
 
+    /// Starts MinIO, which verifies signatures, and encrypts with the KMS key `test-key` on
+    /// request. Reports the test as skipped if it is missing.
+    pub fn on_minio() -> Option<Bucket> {
+        let mut minio = Command::new(program("minio", "minio")?);
+        let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
+        minio.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
+        minio.envs(
+            ["UPDATE", "BROWSER", "CALLHOME_ENABLE"].map(|it| (format!("MINIO_{it}"), "off")),
+        );
+        minio.env("MINIO_KMS_SECRET_KEY", format!("test-key:{}=", "A".repeat(43)));
+        minio.env("HOME", directory.path()).current_dir(&directory);
+        minio.args(["server", "--quiet", "--address", &address, "data"]);
+        Some(Bucket::on(&mut minio, directory, address))
+    }
+
     /// Starts moto, which follows AWS's behaviour. Reports the test as skipped if it is missing.
     pub fn on_moto() -> Option<Bucket> {
         let (script, address) = (program("moto", "moto_server")?, free_address());
