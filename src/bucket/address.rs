@@ -69,6 +69,13 @@ impl Address {
         self.key.rsplit('/').next().unwrap_or_default()
     }
 
+    /// Returns the address without the last part of its key, or `None` for a whole bucket.
+    #[must_use]
+    pub fn parent(&self) -> Option<Address> {
+        let key = self.key.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
+        (!self.key.is_empty()).then(|| Address { bucket: self.bucket.clone(), key })
+    }
+
     /// Returns the start of all keys below this address.
     pub(crate) fn prefix(&self) -> String {
         if self.key.is_empty() { String::new() } else { format!("{}/", self.key) }

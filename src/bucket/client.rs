@@ -10,9 +10,8 @@ use base64::prelude::BASE64_STANDARD;
 use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::{SignedDuration, Timestamp};
 use md5::{Digest as _, Md5};
-use rusty_s3::{Method, UrlStyle};
 use ureq::Body;
-use ureq::http::Response;
+use ureq::http::{Method, Response};
 use url::Url;
 
 use crate::address::Address;
@@ -20,10 +19,8 @@ use crate::credentials::{Cache, Credentials, without_secrets};
 use crate::environment::{Profile, REGION_DEFAULT, aws_endpoint};
 use crate::error::{Error, ErrorKind};
 use crate::http::{Http, SILENCE_MAX, header, read_body};
+use crate::signature::{canonical_url, sign};
 use crate::xml;
-
-/// How long a signature is valid, in seconds. S3 allows clocks to differ by as much.
-const SIGNATURE_SECONDS: u64 = 900;
 
 /// A refusal is blamed on the clock if the server's differs by this much.
 const SKEW_MIN: SignedDuration = SignedDuration::from_secs(60);
@@ -53,7 +50,10 @@ struct Shared {
     name: String,
     /// `None` for AWS, whose endpoint follows the region.
     endpoint: Option<Url>,
-    style: UrlStyle,
+    /// Whether the bucket is part of the host name, and not of the path.
+    is_virtual: bool,
+    /// The headers that request server-side encryption.
+    encryption: Vec<(&'static str, String)>,
     http: Http,
     retries: Retries,
     has_answered: AtomicBool,
@@ -79,11 +79,19 @@ pub(crate) struct Call<'a> {
     pub query: Vec<(&'a str, &'a str)>,
     pub headers: Vec<(&'a str, String)>,
     pub body: &'a [u8],
-    /// Fails if the object exists.
-    pub is_exclusive: bool,
+    pub condition: Condition,
     pub silence_max: Duration,
     /// The verb and the permission that errors name.
     pub action: (&'static str, &'static str),
+}
+
+/// The use of `If-None-Match`, with which a request fails if its object exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    None,
+    /// It is omitted if the server refuses the header.
+    Optional,
+    Required,
 }
 
 impl<'a> Call<'a> {
@@ -95,7 +103,7 @@ impl<'a> Call<'a> {
             query: Vec::new(),
             headers: Vec::new(),
             body: &[],
-            is_exclusive: false,
+            condition: Condition::None,
             silence_max: SILENCE_MAX,
             action,
         }
@@ -112,6 +120,8 @@ impl<'a> Call<'a> {
 pub(crate) struct Reply {
     pub url: Url,
     pub response: Response<Body>,
+    /// The session token and the signature, which an error may quote.
+    secrets: [String; 2],
 }
 
 impl Bucket {
@@ -126,23 +136,29 @@ impl Bucket {
         // AWS's certificates do not cover a name with dots.
         let is_host_name =
             !address.bucket.contains(|it: char| !matches!(it, 'a'..='z' | '0'..='9' | '-'));
-        let style = match profile.get("addressing_style").as_deref() {
-            Some("virtual") => UrlStyle::VirtualHost,
-            None | Some("auto") if endpoint.is_none() && is_host_name => UrlStyle::VirtualHost,
-            _ => UrlStyle::Path,
+        let style = profile.get("s3.addressing_style").or(profile.get("addressing_style"));
+        let is_virtual = match style.as_deref() {
+            None | Some("auto") => endpoint.is_none() && is_host_name,
+            Some(style) => style == "virtual",
         };
         let region = profile.region().unwrap_or_else(|| REGION_DEFAULT.to_owned());
         let signer = Signer { credentials: Cache::default(), region, skew: SignedDuration::ZERO };
         Ok(Bucket(Arc::new(Shared {
             name: address.bucket.clone(),
             endpoint,
-            style,
+            is_virtual,
+            encryption: profile.encryption().map_err(failed)?,
             http: Http::new(profile.setting("ca_bundle").map(Into::into)),
             retries,
             has_answered: AtomicBool::new(false),
             has_conditions: AtomicBool::new(true),
             signer: Mutex::new(signer),
         })))
+    }
+
+    /// Returns the headers of a request that starts an object. S3 refuses them in other requests.
+    pub(crate) fn encryption(&self) -> Vec<(&'static str, String)> {
+        self.0.encryption.clone()
     }
 
     /// Sends a request until `read` accepts its response, or the failure is not temporary.
@@ -152,9 +168,11 @@ impl Bucket {
         mut read: impl FnMut(Reply) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let (start, mut pause, mut attempts) = (Instant::now(), PAUSE_MIN, 0);
+        let is_completion = call.method == Method::POST && call.condition != Condition::None;
+        let mut is_uncertain = false;
         loop {
             attempts += 1;
-            let error = match self.attempt(call).and_then(&mut read) {
+            let mut error = match self.attempt(call).and_then(&mut read) {
                 Ok(result) => {
                     self.0.has_answered.store(true, Ordering::Relaxed);
                     return Ok(result);
@@ -165,7 +183,11 @@ impl Bucket {
             let is_patient =
                 self.0.has_answered.load(Ordering::Relaxed) && start.elapsed() < patience;
             let is_early = attempts < ATTEMPTS_MIN && start.elapsed() < SILENCE_MAX;
-            if error.kind != ErrorKind::Temporary || !(is_patient || is_early) {
+            let is_temporary = error.kind == ErrorKind::Temporary;
+            is_uncertain |= is_temporary;
+            let may_succeed = is_temporary || error.kind == ErrorKind::Conflict && !is_completion;
+            if !may_succeed || !(is_patient || is_early) {
+                error.is_uncertain = is_uncertain;
                 return Err(error);
             }
             if attempts == ATTEMPTS_MIN {
@@ -183,10 +205,10 @@ impl Bucket {
         call: &Call<'_>,
         mut read: impl FnMut(&Response<Body>, &[u8]) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.call(call, |Reply { url, mut response }| {
+        self.call(call, |Reply { url, mut response, secrets }| {
             let body = read_body(&url, &mut response)?;
             match xml::parse(&body, "Error") {
-                Ok(_) => Err(server_error(call, &url, 200, &body)),
+                Ok(_) => Err(server_error(call, &secrets, 200, &body)),
                 Err(_) => read(&response, &body),
             }
         })
@@ -197,21 +219,31 @@ impl Bucket {
         let mut corrections = 0..ATTEMPTS_MIN;
         loop {
             let mut headers = call.headers.clone();
-            let is_conditional = call.is_exclusive && self.0.has_conditions.load(Ordering::Relaxed);
-            headers.extend(is_conditional.then(|| ("if-none-match", "*".to_owned())));
-            headers.sort();
-            let (url, credentials) = self.sign(call, &headers)?;
-            let method = call.method.to_str();
+            let is_optional = call.condition == Condition::Optional
+                && self.0.has_conditions.load(Ordering::Relaxed);
+            if is_optional || call.condition == Condition::Required {
+                headers.push(("if-none-match", "*".to_owned()));
+            }
+            let (credentials, region, now) = {
+                let mut signer = self.signer();
+                let now = signer.now();
+                (signer.credentials.get(&self.0.http, now)?, signer.region.clone(), now)
+            };
+            let (method, url) = (call.method.as_str(), self.url(call, &region)?);
+            let signature =
+                sign((method, &url, call.body), &mut headers, &credentials, &region, now);
+            let secrets = [credentials.token.clone().unwrap_or_default(), signature];
             let mut response =
                 self.0.http.send(method, &url, &headers, call.body, call.silence_max)?;
             let status = response.status().as_u16();
             if response.status().is_success() {
-                return Ok(Reply { url, response });
+                return Ok(Reply { url, response, secrets });
             }
-            let body = read_body(&url, &mut response)?;
-            let error = server_error(call, &url, status, &body);
+            // The status is a refusal even if its explanation is cut off.
+            let body = read_body(&url, &mut response).unwrap_or_default();
+            let error = server_error(call, &secrets, status, &body);
             let is_corrected = match error.kind {
-                ErrorKind::Unsupported if is_conditional => {
+                ErrorKind::Unsupported if is_optional => {
                     self.0.has_conditions.store(false, Ordering::Relaxed);
                     true
                 }
@@ -252,41 +284,21 @@ impl Bucket {
         signer.credentials.get(&self.0.http, now).is_ok_and(|new| new != *used)
     }
 
-    fn sign(
-        &self,
-        call: &Call<'_>,
-        headers: &[(&str, String)],
-    ) -> Result<(Url, Credentials), Error> {
-        let Shared { name, endpoint, style, http, .. } = &*self.0;
-        let mut signer = self.signer();
-        let now = signer.now();
-        let credentials = signer.credentials.get(http, now)?;
-        let region = &signer.region;
-        let endpoint = endpoint.clone().map_or_else(|| aws_endpoint("s3", region), Ok)?;
-        let invalid = || Error::other("the endpoint and the bucket do not form a URL; check both");
-        let bucket = rusty_s3::Bucket::new(endpoint, *style, name.clone(), region.clone());
-        let bucket = bucket.map_err(|_| invalid())?;
-        let url = match call.is_for_object {
-            true => bucket.object_url(&call.address.key),
-            false => bucket.base_url().clone(),
-        };
-        let mut query = call.query.clone();
-        query.sort_unstable();
-        let Credentials { key, secret, token, .. } = &credentials;
-        let headers = headers.iter().map(|(name, value)| (*name, value.as_str()));
-        let url = rusty_s3::signing::sign(
-            &now,
-            call.method,
-            url,
-            key,
-            secret,
-            token.as_deref(),
-            region,
-            SIGNATURE_SECONDS,
-            query.iter().copied(),
-            headers,
-        );
-        Ok((url, credentials))
+    fn url(&self, call: &Call<'_>, region: &str) -> Result<Url, Error> {
+        let Shared { name, endpoint, is_virtual, .. } = &*self.0;
+        let mut url = endpoint.clone().map_or_else(|| aws_endpoint("s3", region), Ok)?;
+        let key = if call.is_for_object { &*call.address.key } else { "" };
+        if !is_virtual {
+            return Ok(canonical_url(url, &format!("{name}/{key}"), &call.query));
+        }
+        // A host name loses its capitals, and could then name another bucket.
+        let host = format!("{name}.{}", url.host_str().unwrap_or_default());
+        if url.set_host(Some(&host)).is_err() || url.host_str() != Some(&host) {
+            return Err(Error::other(format!(
+                "{host} is no host name; set addressing_style = path"
+            )));
+        }
+        Ok(canonical_url(url, key, &call.query))
     }
 
     fn signer(&self) -> MutexGuard<'_, Signer> {
@@ -300,12 +312,11 @@ impl Signer {
     }
 }
 
-/// Describes an error response. A body in another format may quote the URL, and is not shown.
-fn server_error(call: &Call<'_>, url: &Url, status: u16, body: &[u8]) -> Error {
+/// Describes an error response. A body in another format may quote the request in any encoding,
+/// and is not shown.
+fn server_error(call: &Call<'_>, secrets: &[String], status: u16, body: &[u8]) -> Error {
     let document = xml::parse(body, "Error").ok();
     let text = |name| document.as_ref().map_or("", |it| xml::text(it.root(), name));
-    let is_secret = |name: &str| ["X-Amz-Security-Token", "X-Amz-Signature"].contains(&name);
-    let secrets = Vec::from_iter(url.query_pairs().filter(|(name, _)| is_secret(name)));
-    let message = without_secrets(text("Message"), secrets.iter().map(|(_, value)| &**value));
+    let message = without_secrets(text("Message"), secrets.iter().map(String::as_str));
     Error::of_server(status, text("Code"), &message, call.action.1)
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use url::{Url, form_urlencoded};
 
 use crate::environment::{Profile, REGION_DEFAULT, aws_endpoint, parse_url, read_text, variable};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, refusal};
 use crate::http::{Http, SILENCE_MAX, is_local, read_body};
 use crate::xml;
 
@@ -39,7 +39,7 @@ pub(crate) struct Credentials {
     pub key: String,
     pub secret: String,
     pub token: Option<String>,
-    expires_at: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
 }
 
 /// The current credentials, and the time of their renewal.
@@ -216,16 +216,21 @@ fn fetch(
     secret: &str,
 ) -> Result<Vec<u8>, Error> {
     let mut response = http.send(method, url, headers, body.as_bytes(), SILENCE_MAX)?;
-    let (status, body) = (response.status().as_u16(), read_body(url, &mut response)?);
+    let (status, body) = (response.status().as_u16(), read_body(url, &mut response));
     if status == 200 {
-        return Ok(body);
+        return body;
     }
-    let cause = xml::parse(&body, "ErrorResponse").map_or(String::new(), |document| {
-        let [code, message] = ["Code", "Message"].map(|name| xml::text(document.root(), name));
-        format!("{code}: {} ", without_secrets(message, [secret])).replace(char::is_control, " ")
+    // STS sends XML, and a container's agent sends JSON.
+    let body = body.unwrap_or_default();
+    let document = xml::parse(&body, "ErrorResponse").or_else(|_| xml::parse(&body, "Error"));
+    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let [code, message] = ["Code", "Message"].map(|name| match &document {
+        Ok(document) => xml::text(document.root(), name),
+        Err(_) => json[name].as_str().or(json[name.to_lowercase()].as_str()).unwrap_or_default(),
     });
+    let cause = refusal(status, code, &without_secrets(message, [secret]));
     let kind = if status >= 500 || status == 429 { ErrorKind::Temporary } else { ErrorKind::Other };
-    Err(Error::new(kind, format!("{cause}(HTTP {status}); check the role and its token")))
+    Err(Error::new(kind, format!("{cause}; check the role and its token")))
 }
 
 /// Removes secrets from a server's message, which may quote the request.

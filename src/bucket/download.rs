@@ -3,8 +3,8 @@
 use std::io::{self, Read};
 use std::thread;
 
-use rusty_s3::Method;
 use ureq::BodyReader;
+use ureq::http::Method;
 
 use crate::address::Address;
 use crate::client::{Bucket, Call, Reply};
@@ -29,7 +29,7 @@ impl Bucket {
     /// # Errors
     /// The request has failed.
     pub fn download(&self, address: &Address) -> Result<Download, Error> {
-        self.call(&Call::new(Method::Get, address, DOWNLOAD), |Reply { response, .. }| {
+        self.call(&Call::new(Method::GET, address, DOWNLOAD), |Reply { response, .. }| {
             let no_length = || Error::other("the response has no length; check AWS_ENDPOINT_URL");
             Ok(Download {
                 bucket: self.clone(),
@@ -77,9 +77,9 @@ impl Download {
     /// Requests the rest of the same object, and reads at least one byte of it.
     fn resume(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
         let headers = vec![("range", format!("bytes={}-", self.offset))];
-        let call = Call { headers, ..Call::new(Method::Get, &self.address, DOWNLOAD) };
+        let call = Call { headers, ..Call::new(Method::GET, &self.address, DOWNLOAD) };
         let range = format!("bytes {}-{}/{}", self.offset, self.bytes - 1, self.bytes);
-        let (count, body) = self.bucket.call(&call, |Reply { url, response }| {
+        let (count, body) = self.bucket.call(&call, |Reply { url, response, .. }| {
             let is_rest = self.offset == 0 || header(&response, "content-range") == Some(&range);
             if !is_rest || header(&response, "etag") != self.etag.as_deref() {
                 return Err(Error::other(

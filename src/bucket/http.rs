@@ -6,10 +6,15 @@ use std::time::Duration;
 
 use ureq::http::{Request, Response};
 use ureq::tls::{Certificate, TlsConfig};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{
+    ConnectProxyConnector, Connector as _, RustlsConnector, TcpConnector,
+};
 use ureq::{Agent, Body, Proxy};
 use url::{Host, Url};
 
 use crate::error::{Error, ErrorKind};
+use crate::transport::EarlyResponses;
 
 /// The longest wait for a connection, or for any progress on it. A transfer has no total limit.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -46,7 +51,8 @@ impl Http {
         let agent = if url.scheme() == "https" { self.secure()? } else { &self.plain };
         let start = Request::builder().method(method).uri(url.as_str());
         let request = headers.iter().fold(start, |it, (name, value)| it.header(*name, value));
-        let invalid = |_| Error::other("a credential has characters that HTTP does not allow");
+        let invalid =
+            |_| Error::other("an AWS setting has characters that HTTP does not allow; check them");
         // `HTTPS_PROXY` does not apply to the services of this host.
         let proxy = Proxy::try_from_env().filter(|_| !is_local(url));
         let sent = if matches!(method, "PUT" | "POST") {
@@ -84,7 +90,9 @@ fn agent(tls: TlsConfig) -> Agent {
         .timeout_per_write(Some(SILENCE_MAX))
         .user_agent(concat!("kvorum/", env!("CARGO_PKG_VERSION")))
         .tls_config(tls);
-    config.build().new_agent()
+    let socket = ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default());
+    let connector = socket.chain(EarlyResponses).chain(RustlsConnector::default());
+    Agent::with_parts(config.build(), connector, DefaultResolver::default())
 }
 
 /// Whether the host is this one, or a link-local service such as a container's agent.

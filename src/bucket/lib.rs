@@ -5,10 +5,10 @@
 //! [`Bucket::open`] takes the endpoint and the credentials from AWS's variables and files.
 //!
 //! # Guarantees
-//! - No request replaces an object.
+//! - An [`Upload`] never replaces an object: it fails if it cannot rule that out.
 //! - Each uploaded body carries its checksum, which the server verifies.
 //! - Temporary failures are retried, and a broken download continues where it stopped.
-//! - No [`Error`] contains a secret. A signed URL has the session token, so none is ever shown.
+//! - No [`Error`] contains a secret.
 
 mod address;
 mod client;
@@ -18,6 +18,8 @@ mod environment;
 mod error;
 mod http;
 mod objects;
+mod signature;
+mod transport;
 mod upload;
 mod xml;
 

@@ -1,7 +1,7 @@
 //! Lists and deletes objects.
 
 use roxmltree::Node;
-use rusty_s3::Method;
+use ureq::http::Method;
 
 use crate::address::Address;
 use crate::client::{Bucket, Call};
@@ -96,7 +96,7 @@ impl Bucket {
                 option.into_iter().chain(token.as_deref().map(|it| ("continuation-token", it))),
             );
             let call =
-                Call { is_for_object: false, query, ..Call::new(Method::Get, address, LIST) };
+                Call { is_for_object: false, query, ..Call::new(Method::GET, address, LIST) };
             let next = self.call_for_xml(&call, |_, body| {
                 let document = xml::parse(body, "ListBucketResult")?;
                 let (root, wanted) = (document.root(), limit - found.len());
@@ -127,7 +127,7 @@ impl Bucket {
         let key = |it: Address| format!("<Object><Key>{}</Key></Object>", xml::escape(&it.key));
         let keys: String = addresses.clone().map(key).collect();
         let body = format!("<Delete><Quiet>true</Quiet>{keys}</Delete>");
-        let call = Call::new(Method::Post, directory, ("delete objects in", DELETE.1));
+        let call = Call::new(Method::POST, directory, ("delete objects in", DELETE.1));
         let call = Call { is_for_object: false, query: vec![("delete", "")], ..call };
         let deleted = self.call_for_xml(&call.with_body(body.as_bytes()), |_, body| {
             let document = xml::parse(body, "DeleteResult")?;
@@ -150,7 +150,7 @@ impl Bucket {
     }
 
     fn delete_one(&self, address: &Address) -> Result<(), Error> {
-        match self.call_for_xml(&Call::new(Method::Delete, address, DELETE), |_, _| Ok(())) {
+        match self.call_for_xml(&Call::new(Method::DELETE, address, DELETE), |_, _| Ok(())) {
             Err(error) if error.kind == ErrorKind::NotFound => Ok(()),
             deleted => deleted,
         }

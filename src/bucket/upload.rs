@@ -1,13 +1,16 @@
 //! Creates objects: small ones with one request, and large ones in parts.
+//!
+//! Some servers ignore `If-None-Match`, and some keys cannot list. An upload therefore uses both
+//! checks, and without a listing it first tests that the server enforces the header.
 
 use std::fmt::Write as _;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rusty_s3::Method;
+use ureq::http::Method;
 
 use crate::address::Address;
-use crate::client::{Bucket, Call};
+use crate::client::{Bucket, Call, Condition};
 use crate::error::{Error, ErrorKind};
 use crate::http::header;
 use crate::xml;
@@ -18,10 +21,13 @@ const ABORT: (&str, &str) = ("abort an upload to", "s3:AbortMultipartUpload");
 /// S3 requires 5 MiB of each part but the last.
 const PART_BYTES_MIN: usize = 8 << 20;
 
-/// S3 allows 10,000 parts. An announcement takes at most this fraction of those that are left, so
-/// that more can follow.
-const PARTS_MAX: u64 = 10_000;
-const PARTS_DIVISOR: u64 = 2;
+/// S3 allows 10,000 parts. The expected size takes half of them, because it may be an estimate.
+const PARTS_EXPECTED: u64 = 5000;
+
+/// The object that tests `If-None-Match`, next to the upload. A key that cannot list can rarely
+/// delete, so it stays, and all uploads share it.
+const PROBE_NAME: &str = ".kvorum-probe";
+const PROBE_TEXT: &[u8] = b"kvorum tests If-None-Match with this object. It can be deleted.\n";
 
 /// How long a part is retried. Giving up wastes all parts before it.
 const PART_PATIENCE: Duration = Duration::from_secs(120);
@@ -31,13 +37,19 @@ const PART_PAUSE: Duration = Duration::from_secs(1);
 const COMPLETION_SILENCE_MAX: Duration = Duration::from_secs(120);
 
 impl Bucket {
-    /// Creates a small object.
+    /// Creates a small object whose name determines its contents. A server without
+    /// `If-None-Match` replaces an existing one.
     ///
     /// # Errors
     /// [`ErrorKind::Exists`], possibly because of an attempt whose response was lost, or a request
     /// has failed.
     pub fn put(&self, address: &Address, bytes: &[u8]) -> Result<(), Error> {
-        let call = Call { is_exclusive: true, ..Call::new(Method::Put, address, UPLOAD) };
+        self.put_with(Condition::Optional, address, bytes)
+    }
+
+    fn put_with(&self, condition: Condition, address: &Address, bytes: &[u8]) -> Result<(), Error> {
+        let call = Call::new(Method::PUT, address, UPLOAD);
+        let call = Call { condition, headers: self.encryption(), ..call };
         self.call_for_xml(&call.with_body(bytes), |response, _| etag(response).map(drop))
     }
 
@@ -46,25 +58,16 @@ impl Bucket {
     /// # Errors
     /// [`ErrorKind::Exists`], or a request has failed.
     pub fn upload(&self, address: &Address) -> Result<Upload, Error> {
-        // This spares the transfer, and protects the object on a server without `If-None-Match`.
-        match self.size(address) {
-            Ok(Some(_)) => {
-                let message = format!("{address} already exists; choose another name");
-                return Err(Error::new(ErrorKind::Exists, message));
-            }
+        let denial = match self.refuse_existing(address) {
             Err(error) if error.kind != ErrorKind::Denied => return Err(error),
-            _ => {}
-        }
-        let (bucket, address) = (self.clone(), address.clone());
-        Ok(Upload {
-            bucket,
-            address,
-            part_bytes: PART_BYTES_MIN,
-            id: None,
-            etags: Vec::new(),
-            sent_bytes: 0,
-            part: Vec::new(),
-        })
+            listed => listed.err(),
+        };
+        Ok(Upload::new(self, address.clone(), denial))
+    }
+
+    fn refuse_existing(&self, address: &Address) -> Result<(), Error> {
+        let message = format!("{address} already exists; choose another name");
+        self.size(address)?.map_or(Ok(()), |_| Err(Error::new(ErrorKind::Exists, message)))
     }
 
     /// Aborts the unfinished uploads in a directory, whose parts would take space forever.
@@ -75,7 +78,7 @@ impl Bucket {
         let (prefix, action) = (directory.prefix(), ("list", "s3:ListBucketMultipartUploads"));
         let query = vec![("uploads", ""), ("prefix", &*prefix)];
         let call =
-            Call { is_for_object: false, query, ..Call::new(Method::Get, directory, action) };
+            Call { is_for_object: false, query, ..Call::new(Method::GET, directory, action) };
         let uploads = self.call_for_xml(&call, |_, body| {
             let document = xml::parse(body, "ListMultipartUploadsResult")?;
             let uploads = xml::all(document.root(), "Upload").filter_map(|upload| {
@@ -89,7 +92,7 @@ impl Bucket {
 
     fn abort(&self, address: &Address, id: &str) -> Result<(), Error> {
         let call =
-            Call { query: vec![("uploadId", id)], ..Call::new(Method::Delete, address, ABORT) };
+            Call { query: vec![("uploadId", id)], ..Call::new(Method::DELETE, address, ABORT) };
         self.call_for_xml(&call, |_, _| Ok(()))
     }
 }
@@ -98,6 +101,8 @@ impl Bucket {
 pub struct Upload {
     bucket: Bucket,
     address: Address,
+    /// The refusal of the listing, if the key cannot list.
+    denial: Option<Error>,
     part_bytes: usize,
     /// The ID of the multipart upload, while there is one to abort.
     id: Option<String>,
@@ -107,11 +112,26 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Announces the next bytes, so that the parts are large enough for them.
+    fn new(bucket: &Bucket, address: Address, denial: Option<Error>) -> Upload {
+        Upload {
+            bucket: bucket.clone(),
+            address,
+            denial,
+            part_bytes: PART_BYTES_MIN,
+            id: None,
+            etags: Vec::new(),
+            sent_bytes: 0,
+            part: Vec::new(),
+        }
+    }
+
+    /// Announces the size of the object, so that the parts are large enough for it. It has no
+    /// effect once a part is sent, because Cloudflare's R2 requires parts of equal size.
     pub fn expect(&mut self, bytes: u64) {
-        let parts = (PARTS_MAX.saturating_sub(self.etags.len() as u64) / PARTS_DIVISOR).max(1);
-        let needed = usize::try_from(bytes.div_ceil(parts)).expect("a part fits in memory");
-        self.part_bytes = self.part_bytes.max(needed);
+        if self.etags.is_empty() {
+            let needed = usize::try_from(bytes.div_ceil(PARTS_EXPECTED));
+            self.part_bytes = self.part_bytes.max(needed.expect("a part fits in memory"));
+        }
     }
 
     /// Appends bytes. Calls `between` before it retries a part.
@@ -122,6 +142,9 @@ impl Upload {
         while !bytes.is_empty() {
             let part_bytes = self.part_bytes;
             if self.part.len() == part_bytes {
+                if self.id.is_none() {
+                    self.persist(|it| it.probe(Upload::create_in_parts), between)?;
+                }
                 self.persist(Upload::send_part, between)?;
                 continue;
             }
@@ -136,24 +159,68 @@ impl Upload {
     /// Creates the object.
     ///
     /// # Errors
-    /// [`ErrorKind::Exists`], or a request has failed.
+    /// [`ErrorKind::Exists`], [`ErrorKind::Conflict`], or a request has failed.
     pub fn finish(mut self) -> Result<(), Error> {
+        let is_in_parts = self.id.is_some();
+        match is_in_parts {
+            true => self.persist(Upload::send_part, &mut || {})?,
+            false => self.probe(Upload::create_at_once)?,
+        }
+        // The object may have appeared during the transfer.
+        if self.denial.is_none() {
+            self.persist(|it| it.bucket.refuse_existing(&it.address), &mut || {})?;
+        }
         let bytes = self.sent_bytes + self.part.len() as u64;
-        let created = match self.id {
-            Some(_) => [Upload::send_part, Upload::complete]
-                .into_iter()
-                .try_for_each(|step| self.persist(step, &mut || {})),
-            None => self.bucket.put(&self.address, &self.part),
+        let created = match is_in_parts {
+            true => self.persist(Upload::complete, &mut || {}),
+            false => self.create_at_once(),
         };
         match created {
             // An attempt has succeeded, and its response was lost.
-            Err(Error { kind: ErrorKind::Exists | ErrorKind::NotFound, .. })
-                if self.bucket.size(&self.address).is_ok_and(|found| found == Some(bytes)) =>
-            {
-                Ok(())
-            }
+            Err(Error {
+                kind: ErrorKind::Exists | ErrorKind::NotFound,
+                is_uncertain: true,
+                ..
+            }) if self.bucket.size(&self.address).is_ok_and(|found| found == Some(bytes)) => Ok(()),
             created => created,
         }
+    }
+
+    /// Without a listing, fails unless the server refuses to `create` an object that exists. A
+    /// server may enforce `If-None-Match` for only one kind of upload.
+    fn probe(&self, create: fn(&mut Upload) -> Result<(), Error>) -> Result<(), Error> {
+        let (Some(denial), Some(parent)) = (&self.denial, self.address.parent()) else {
+            return Ok(());
+        };
+        let mut probe = Upload::new(&self.bucket, parent.join(PROBE_NAME), Some(denial.clone()));
+        probe.part = PROBE_TEXT.to_vec();
+        let replaced = match probe.create_at_once() {
+            Ok(()) | Err(Error { kind: ErrorKind::Exists, .. }) => create(&mut probe),
+            failed => failed,
+        };
+        match replaced {
+            Err(Error { kind: ErrorKind::Exists, .. }) => Ok(()),
+            Ok(()) | Err(Error { kind: ErrorKind::Unsupported, .. }) => Err(Error::new(
+                ErrorKind::Denied,
+                format!(
+                    "the server does not enforce If-None-Match, so only a listing can protect an \
+                     existing object: {denial}"
+                ),
+            )),
+            failed => failed,
+        }
+    }
+
+    fn condition(&self) -> Condition {
+        if self.denial.is_some() { Condition::Required } else { Condition::Optional }
+    }
+
+    fn create_at_once(&mut self) -> Result<(), Error> {
+        self.bucket.put_with(self.condition(), &self.address, &self.part)
+    }
+
+    fn create_in_parts(&mut self) -> Result<(), Error> {
+        self.send_part().and_then(|()| self.complete())
     }
 
     fn call<'a>(&'a self, method: Method, query: Vec<(&'a str, &'a str)>) -> Call<'a> {
@@ -166,23 +233,29 @@ impl Upload {
         step: fn(&mut Upload) -> Result<(), Error>,
         between: &mut dyn FnMut(),
     ) -> Result<(), Error> {
-        let start = Instant::now();
+        let (start, mut is_repeated) = (Instant::now(), false);
         loop {
             match step(self) {
                 Err(Error { kind: ErrorKind::Temporary, .. })
                     if start.elapsed() < PART_PATIENCE =>
                 {
+                    is_repeated = true;
                     between();
                     thread::sleep(PART_PAUSE);
                 }
-                result => return result,
+                Err(mut error) => {
+                    error.is_uncertain |= is_repeated;
+                    return Err(error);
+                }
+                Ok(()) => return Ok(()),
             }
         }
     }
 
     fn send_part(&mut self) -> Result<(), Error> {
         if self.id.is_none() {
-            let call = self.call(Method::Post, vec![("uploads", "")]);
+            let call = self.call(Method::POST, vec![("uploads", "")]);
+            let call = Call { headers: self.bucket.encryption(), ..call };
             self.id = Some(self.bucket.call_for_xml(&call, |_, body| {
                 let document = xml::parse(body, "InitiateMultipartUploadResult")?;
                 Ok(xml::text(document.root(), "UploadId").to_owned())
@@ -190,7 +263,7 @@ impl Upload {
         }
         let (id, number) =
             (self.id.as_deref().expect("set above"), (self.etags.len() + 1).to_string());
-        let call = self.call(Method::Put, vec![("partNumber", &number), ("uploadId", id)]);
+        let call = self.call(Method::PUT, vec![("partNumber", &number), ("uploadId", id)]);
         let etag = self.bucket.call_for_xml(&call.with_body(&self.part), |it, _| etag(it))?;
         self.etags.push(etag);
         self.sent_bytes += self.part.len() as u64;
@@ -206,15 +279,17 @@ impl Upload {
         }
         body += "</CompleteMultipartUpload>";
         let call =
-            self.call(Method::Post, vec![("uploadId", self.id.as_deref().unwrap_or_default())]);
+            self.call(Method::POST, vec![("uploadId", self.id.as_deref().unwrap_or_default())]);
         let call = Call {
             body: body.as_bytes(),
-            is_exclusive: true,
+            condition: self.condition(),
             silence_max: COMPLETION_SILENCE_MAX,
             ..call
         };
         self.bucket.call_for_xml(&call, |_, it| {
-            xml::parse(it, "CompleteMultipartUploadResult").map(drop)
+            // AWS's SDKs ignore the name of the root, and moto uses another one.
+            let of_moto = xml::parse(it, "CompleteMultipartUploadResponse");
+            of_moto.or_else(|_| xml::parse(it, "CompleteMultipartUploadResult")).map(drop)
         })?;
         self.id = None;
         Ok(())
@@ -234,4 +309,21 @@ impl Drop for Upload {
 fn etag(response: &ureq::http::Response<ureq::Body>) -> Result<String, Error> {
     let missing = || Error::other("the response has no ETag; check AWS_ENDPOINT_URL");
     header(response, "etag").map(str::to_owned).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Retries;
+
+    #[test]
+    fn the_size_of_the_parts_is_fixed_by_the_first_one() {
+        let address = Address::parse("s3://b/k".as_ref()).unwrap().unwrap();
+        let retries = Retries { patience: Duration::ZERO, report: |_| {} };
+        let mut upload = Upload::new(&Bucket::open(&address, retries).unwrap(), address, None);
+        upload.expect(PARTS_EXPECTED * (10 << 20));
+        upload.etags.push("first".into());
+        upload.expect(1 << 40);
+        assert_eq!(upload.part_bytes, 10 << 20);
+    }
 }

@@ -34,8 +34,8 @@ fn identity(bucket: &Bucket, variables: &[(&str, &str)]) -> String {
 }
 
 fn identity_of(request: &Request) -> String {
-    let scope = Vec::from_iter(request.query["X-Amz-Credential"].split('/'));
-    let token = request.query.get("X-Amz-Security-Token").map_or("-", |it| it);
+    let scope = Vec::from_iter(request.headers["authorization"].split(['=', '/']).skip(1));
+    let token = request.headers.get("x-amz-security-token").map_or("-", |it| it);
     format!("{} {} {token}", scope[0], scope[2])
 }
 
@@ -65,6 +65,36 @@ fn profiles_are_read_from_the_files_of_aws() {
     assert_eq!(identity(&bucket, &with("")), "a us-east-1 -");
     assert_eq!(identity(&bucket, &with("other")), "b eu-west-1 -");
     assert_has(&error_of(&mut list(&bucket, &with("typo"))), "no profile typo");
+}
+
+#[test]
+fn the_endpoint_of_a_service_takes_precedence_in_a_profile() {
+    let (bucket, config) = (Bucket::in_memory(), tempfile::NamedTempFile::new().unwrap());
+    let (right, wrong) = (&bucket.endpoint, serve(|_| response(403, "", "")));
+    let requests = |text: String, variable: &str| {
+        fs::write(&config, format!("[default]\n{text}")).unwrap();
+        let mut command = bucket.command(&format!("wal ranges {ARCHIVE}/"));
+        command.env("AWS_CONFIG_FILE", config.path()).env("AWS_ENDPOINT_URL", variable);
+        (error_of(&mut command), bucket.take_requests().len())
+    };
+    let nested = |service, url| format!("{service} =\n  endpoint_url = {url}\n");
+    let with_services = |name, s3| {
+        let services = nested("s3", s3) + &nested("sts", &wrong);
+        format!("endpoint_url = {wrong}\nservices = {name}\n[services own]\n{services}")
+    };
+    assert_ne!(requests(with_services("own", right), "").1, 0);
+    assert_ne!(requests(with_services("own", &wrong), right).1, 0);
+    let in_profile = nested("s3", right) + &nested("sqs", &wrong);
+    assert_ne!(requests(format!("endpoint_url = {wrong}\n{in_profile}"), "").1, 0);
+    assert_has(&requests(with_services("typo", right), "").0, "no [services typo]");
+}
+
+#[test]
+fn the_refusal_of_a_containers_agent_is_reported() {
+    let agent = serve(|_| response(400, "", r#"{"code":"NoRole","message":"not\nassociated"}"#));
+    let variables = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent)];
+    let error = error_of(&mut list(&Bucket::in_memory(), &variables));
+    assert_has(&error, "NoRole: not associated (HTTP 400)");
 }
 
 #[test]
@@ -135,8 +165,9 @@ fn a_node_renews_the_credentials_of_its_container_and_logs_none() {
     assert_eq!(cluster.node(1).status("archive"), "ok");
     // S3 quotes the request in this error.
     bucket.set_faults(|request| {
-        let quoted = request.head.split(' ').nth(1).unwrap().rsplit("Token=").next().unwrap();
-        let message = format!("<Message>{TOKEN} {}</Message>", quoted.split('&').next().unwrap());
+        let quoted = &request.headers["x-amz-security-token"];
+        let encoded = quoted.replace('+', "%2B").replace('/', "%2F");
+        let message = format!("<Message>{quoted} {encoded}</Message>");
         Some(Fault::Reply(response(
             400,
             "",
@@ -157,7 +188,7 @@ fn the_region_and_the_clock_of_the_server_are_adopted() {
     bucket.set_faults(|request| {
         let (status, header) = if !identity_of(request).contains("eu-north-1") {
             (301, "x-amz-bucket-region: eu-north-1\r\n")
-        } else if !request.query["X-Amz-Date"].starts_with("20400101") {
+        } else if !request.headers["x-amz-date"].starts_with("20400101") {
             (403, "Date: Sun, 01 Jan 2040 12:00:00 GMT\r\n")
         } else {
             return None;
