@@ -333,7 +333,7 @@ enum Command {
     /// is complete.
     #[command(after_long_help = examples(&[
         "backup monday.backup",
-        "backup s3://backups/monday.backup",
+        "backup s3://backups/monday.kv",
         "backup - | age -r RECIPIENT >monday.backup.age",
     ]))]
     Backup(backup::BackupFlags),

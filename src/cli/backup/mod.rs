@@ -1,8 +1,9 @@
 //! `kvorum backup`, and the download of a snapshot from a running node.
 
 pub(super) mod groups;
+mod object;
 pub(super) mod partial;
-mod stream;
+pub(super) mod stream;
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +22,7 @@ use kvorum_storage::snapshot::Verified;
 
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
-use crate::downloads::{STANDARD, address_of, is_prefix};
+use crate::downloads::{STANDARD, address_of};
 use crate::output::{JsonFlag, Progress, note};
 use crate::server_error::ServerError;
 use crate::servers::{ClientError, ClientFlags};
@@ -54,6 +55,8 @@ pub(super) enum BackupError {
     Exists(PathBuf),
     #[error("{0}: another process is writing this file; wait for it, or choose another name")]
     InUse(PathBuf),
+    #[error("{0}: this suffix marks unfinished files, which are reused; choose another name")]
+    Reserved(PathBuf),
     #[error("cannot {action} {path}: {source}; {}", advice(.source))]
     File {
         /// The failed operation, such as `"write"`.
@@ -109,12 +112,8 @@ impl From<BackupError> for Error {
 
 pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     if let Some(address) = address_of(&flags.file)? {
-        if is_prefix(&flags.file, &address) {
-            return Err(Error::Refused(format!(
-                "{address}/ is a prefix; add a name for the backup"
-            )));
-        }
-        return print_summary(&stream::upload(&flags.client, &address)?, &flags.json);
+        let send = |upload: &mut _| stream::send(&flags.client, &mut stream::Sink::Upload(upload));
+        return print_summary(&stream::upload(&flags.file, &address, send)?, &flags.json);
     }
     if flags.file.as_os_str() == STANDARD {
         for (text, object) in summaries(&stream::print(&flags.client)?) {

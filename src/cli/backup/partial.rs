@@ -15,8 +15,12 @@ use crate::backup::BackupError;
 /// The suffix of the temporary name.
 const PARTIAL_SUFFIX: &str = ".partial";
 
-/// Fails if `path` exists, because nothing is ever overwritten.
+/// Fails if `path` exists, because nothing is ever overwritten. Also refuses a name that a later
+/// writer would take for a leftover.
 pub(crate) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
+    if path.as_os_str().as_encoded_bytes().ends_with(PARTIAL_SUFFIX.as_bytes()) {
+        return Err(BackupError::Reserved(path.to_owned()));
+    }
     match fs::symlink_metadata(path) {
         Ok(_) => Err(BackupError::Exists(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -287,6 +291,12 @@ mod tests {
         begin(&path).publish().unwrap();
         assert_eq!(fs::read(directory.path().join("whole")).unwrap(), b"{mine}");
         assert_eq!(fs::read(&path).unwrap(), b"data");
+    }
+
+    #[test]
+    fn a_finished_file_never_has_the_name_of_a_leftover() {
+        let path = tempfile::tempdir().unwrap().path().join("f.partial");
+        assert!(matches!(refuse_existing(&path), Err(BackupError::Reserved(_))));
     }
 
     #[test]

@@ -7,23 +7,22 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::thread;
 
-use kvorum_bucket::{Address, Upload};
+use kvorum_bucket::{Address, ErrorKind, Upload};
 use kvorum_protocol::shards::Map;
 use kvorum_storage::disk::SingleFile;
 use kvorum_storage::snapshot::{
     SnapshotError, Verified, check_ownership, encode_table, verify_backup,
 };
 
-use super::{ATTEMPTS_MAX, BackupError, Source, groups};
+use super::{ATTEMPTS_MAX, BackupError, Source, groups, object};
 use crate::Error;
-use crate::downloads::open_bucket;
 use crate::output::note;
 use crate::servers::ClientFlags;
 
 /// The receiver of a backup.
-enum Sink {
+pub(super) enum Sink<'a> {
     Output,
-    Upload(Box<Upload>),
+    Upload(&'a mut Upload),
 }
 
 /// The reason that an attempt has failed.
@@ -33,9 +32,9 @@ enum Failure {
     Lasting(Error),
 }
 
-impl<E: Into<Error>> From<E> for Failure {
-    fn from(error: E) -> Failure {
-        match error.into() {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
             Error::Command(error) => match error.downcast::<BackupError>() {
                 Ok(error) if error.is_temporary() => Failure::Temporary(*error),
                 Ok(error) => Failure::Lasting(Error::Command(error)),
@@ -51,10 +50,11 @@ impl<E: Into<Error>> From<E> for Failure {
 
 impl BackupError {
     fn is_temporary(&self) -> bool {
-        matches!(
-            self,
-            BackupError::Moving | BackupError::Replaced { .. } | BackupError::Lost { .. }
-        )
+        match self {
+            BackupError::Moving | BackupError::Replaced { .. } | BackupError::Lost { .. } => true,
+            BackupError::Bucket(error) => error.kind == ErrorKind::Conflict,
+            _ => false,
+        }
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) fn print(flags: &ClientFlags) -> Result<Vec<Verified>, Error> {
         let message = "standard output is a terminal; redirect it, or give a file name";
         return Err(Error::Refused(message.to_owned()));
     }
-    let snapshots = match send(flags, &mut Sink::Output) {
+    let snapshots = match send(flags, &mut Sink::Output).map_err(Failure::from) {
         Ok(snapshots) => snapshots,
         Err(Failure::Temporary(BackupError::Replaced { server })) => {
             let message = format!(
@@ -80,28 +80,33 @@ pub(super) fn print(flags: &ClientFlags) -> Result<Vec<Verified>, Error> {
     Ok(snapshots)
 }
 
-/// Uploads a backup. The object appears only after it is complete and verified.
-pub(super) fn upload(flags: &ClientFlags, address: &Address) -> Result<Vec<Verified>, Error> {
-    let (bucket, mut attempts) = (open_bucket(address)?, 1..ATTEMPTS_MAX);
+/// Creates the object that the argument `path` names. It appears only after `write` has succeeded.
+pub(crate) fn upload<T>(
+    path: &Path,
+    address: &Address,
+    write: impl Fn(&mut Upload) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (bucket, mut attempts) = (object::open_for_new(path, address)?, 1..ATTEMPTS_MAX);
+    let attempt = || -> Result<T, Error> {
+        let mut upload = bucket.upload(address).map_err(BackupError::Bucket)?;
+        let written = write(&mut upload)?;
+        upload.finish().map_err(BackupError::Bucket)?;
+        Ok(written)
+    };
     loop {
-        let upload = bucket.upload(address).map_err(BackupError::Bucket)?;
-        let mut sink = Sink::Upload(Box::new(upload));
-        match (send(flags, &mut sink), sink) {
-            (Ok(snapshots), Sink::Upload(upload)) => {
-                upload.finish().map_err(BackupError::Bucket)?;
-                return Ok(snapshots);
+        match attempt().map_err(Failure::from) {
+            Ok(written) => return Ok(written),
+            Err(Failure::Temporary(_)) if attempts.next().is_some() => {
+                note(format_args!("{address}: the transfer was interrupted; restarting"));
             }
-            (Ok(_), Sink::Output) => unreachable!("the sink is an upload"),
-            (Err(Failure::Temporary(_)), _) if attempts.next().is_some() => {
-                note("backup: the download was interrupted; restarting");
-            }
-            (Err(Failure::Temporary(error)), _) => return Err(error.into()),
-            (Err(Failure::Lasting(error)), _) => return Err(error),
+            Err(Failure::Temporary(error)) => return Err(error.into()),
+            Err(Failure::Lasting(error)) => return Err(error),
         }
     }
 }
 
-fn send(flags: &ClientFlags, sink: &mut Sink) -> Result<Vec<Verified>, Failure> {
+/// Downloads and verifies a backup.
+pub(super) fn send(flags: &ClientFlags, sink: &mut Sink) -> Result<Vec<Verified>, Error> {
     if let Some(mut source) = Source::of_only_group(flags)? {
         let bytes = source.bytes()?;
         sink.expect(bytes);
@@ -111,14 +116,16 @@ fn send(flags: &ClientFlags, sink: &mut Sink) -> Result<Vec<Verified>, Failure> 
         return if is_split { Err(BackupError::Moving.into()) } else { Ok(vec![verified]) };
     }
     let ((_held, map), client, mut snapshots) = (groups::hold(flags)?, flags.client()?, Vec::new());
-    for (group, mut source) in map.groups.iter().zip(groups::open_all(flags, &client, &map)?) {
+    let mut sources = groups::open_all(flags, &client, &map)?;
+    // The first part fixes the size of all. A source that fails here is replaced below.
+    let largest = sources.iter_mut().filter_map(|it| it.bytes().ok()).max().unwrap_or(0);
+    sink.expect(largest.saturating_mul(sources.len() as u64));
+    for (group, mut source) in map.groups.iter().zip(sources) {
         // The snapshot may have been replaced while those before it were copied.
         let bytes = source.bytes().or_else(|_| {
             source = groups::open(flags, &client, map.store, group)?;
             source.bytes()
         })?;
-        // The remaining groups are probably as large.
-        sink.expect(bytes * (map.groups.len() - snapshots.len()) as u64);
         sink.write(&encode_table(&[(group.number, bytes)]))?;
         let mut verified = sink.copy(source, bytes)?;
         verified.section.group = Some(group.number);
@@ -131,7 +138,7 @@ fn send(flags: &ClientFlags, sink: &mut Sink) -> Result<Vec<Verified>, Failure> 
 /// The name of the stream in the errors of its verification.
 const LABEL: &str = "the backup";
 
-impl Sink {
+impl Sink<'_> {
     fn expect(&mut self, bytes: u64) {
         if let Sink::Upload(upload) = self {
             upload.expect(bytes);

@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 
+use kvorum_bucket::{Address, Upload};
 use kvorum_client::{Connection, Reply, RequestId, Value};
 use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
@@ -15,14 +16,17 @@ use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, refuse_url};
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
-use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
-use crate::downloads::Downloads;
+use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal, stream};
+use crate::downloads::{Downloads, address_of};
 use crate::migrate::live::export::{self as following, FollowFlags};
 use crate::migrate::live::{self, remote::RemoteFlags};
 use crate::output::{Progress, warn};
 use crate::server_error::ServerError;
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
+
+/// The size of an export is unknown in advance. This gives parts of 64 MiB, and allows 625 GiB.
+const UPLOAD_BYTES_EXPECTED: u64 = 5000 * (64 << 20);
 
 const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
 pub(super) const OMITS_INDEXES: &str = "the file omits the search indexes; FT._DEFINITIONS returns \
@@ -63,7 +67,7 @@ pub(crate) struct ExportFlags {
     /// With --format rdb or --to, leave out the types that the destination cannot store
     #[arg(long, conflicts_with = "finish")]
     pub(crate) skip_unsupported: bool,
-    /// The file to write, which must not exist; - for standard output
+    /// The file or s3://BUCKET/KEY to write, which must not exist; - for standard output
     #[arg(required_unless_present_any = ["to", "finish"])]
     #[arg(conflicts_with_all = ["overwrite", "RemoteFlags"])]
     file: Option<PathBuf>,
@@ -101,7 +105,21 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Error> {
         let kind = clap::error::ErrorKind::ArgumentConflict;
         return Err(Error::Usage(clap::Error::raw(kind, "--redis-version needs --format rdb")));
     }
-    let mut output = Output::create(path)?;
+    if let Some(address) = address_of(path)? {
+        return stream::upload(path, &address, |upload| {
+            upload.expect(UPLOAD_BYTES_EXPECTED);
+            write(flags, path, Sink::Upload(upload))
+        });
+    }
+    if path == Path::new(STANDARD) {
+        return write(flags, path, Sink::Standard);
+    }
+    refuse_existing(path)?;
+    write(flags, path, Sink::File(PartialFile::create(path)?))
+}
+
+fn write(flags: &ExportFlags, path: &Path, sink: Sink) -> Result<(), Error> {
+    let mut output = Output { sink, pairs: 0, progress: Progress::new("export", "pairs") };
     match flags.format {
         Format::Json if path.extension().is_some_and(|extension| extension == "rdb") => {
             warn(format_args!("writing JSON to {}; see --format rdb", path.display()));
@@ -259,7 +277,8 @@ impl Snapshot {
         if let Some(from) = &flags.from {
             return Snapshot::of_backup(from);
         }
-        let temporary = match flags.file.as_deref().filter(|it| *it != Path::new(STANDARD)) {
+        let is_file = |path: &&Path| *path != Path::new(STANDARD) && !Address::is_one(path);
+        let temporary = match flags.file.as_deref().filter(is_file) {
             Some(path) => path.with_added_extension("snapshot"),
             None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
         };
@@ -327,29 +346,31 @@ fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> R
     })
 }
 
-/// A file that gets its name when it is complete, or standard output.
-pub(super) struct Output {
-    file: Option<PartialFile>,
+/// The receiver of an export. A file or an object appears only when it is complete.
+enum Sink<'a> {
+    Standard,
+    File(PartialFile),
+    Upload(&'a mut Upload),
+}
+
+/// An export that is being written.
+pub(super) struct Output<'a> {
+    sink: Sink<'a>,
     pairs: u64,
     progress: Progress,
 }
 
-impl Output {
-    fn create(path: &Path) -> Result<Output, BackupError> {
-        let create = || refuse_existing(path).and_then(|()| PartialFile::create(path));
-        let file = (path != Path::new(STANDARD)).then(create).transpose()?;
-        Ok(Output { file, pairs: 0, progress: Progress::new("export", "pairs") })
-    }
-
+impl Output<'_> {
     fn write_lines(&mut self, lines: &[u8]) -> Result<(), Error> {
         self.write(lines, memchr::memchr_iter(b'\n', lines).count() as u64)
     }
 
     /// Writes the bytes of this many pairs.
     pub(super) fn write(&mut self, bytes: &[u8], pairs: u64) -> Result<(), Error> {
-        match &mut self.file {
-            Some(file) => file.write(bytes)?,
-            None => io::stdout().write_all(bytes).map_err(Error::Output)?,
+        match &mut self.sink {
+            Sink::Standard => io::stdout().write_all(bytes).map_err(Error::Output)?,
+            Sink::File(file) => file.write(bytes)?,
+            Sink::Upload(upload) => upload.write(bytes, &mut || {}).map_err(BackupError::Bucket)?,
         }
         self.pairs += pairs;
         self.progress.at(self.pairs, None);
@@ -358,9 +379,10 @@ impl Output {
 
     fn finish(self) -> Result<(), Error> {
         self.progress.end();
-        match self.file {
-            Some(file) => Ok(file.publish()?),
-            None => io::stdout().flush().map_err(Error::Output),
+        match self.sink {
+            Sink::Standard => io::stdout().flush().map_err(Error::Output),
+            Sink::File(file) => Ok(file.publish()?),
+            Sink::Upload(_) => Ok(()),
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::support::bucket::Fault;
 use crate::support::process::Process;
 
 /// Writes this many values of 1 MiB.
-fn fill(cluster: &Cluster, count: usize) {
+pub(super) fn fill(cluster: &Cluster, count: usize) {
     for at in 0..count {
         assert_eq!(run(cluster, &format!("SETRANGE large:{at} 1048575 x")), ":1048576");
     }
@@ -150,7 +150,9 @@ fn an_archive_needs_no_listing_of_its_parent_and_no_backup_hides_it() {
     });
     assert_has(&verified(&bucket), " keys=1 ");
     bucket.heal();
-    succeeds(bucket.command(&format!("backup {ARCHIVE} -u")).arg(cluster.address(1)));
+    let backup = format!("backup {ARCHIVE} -u {}", cluster.address(1));
+    assert_has(&error_of(&mut bucket.command(&backup)), "is a prefix");
+    bucket.with_objects(|it| it.insert("store".into(), b"of another program".into()));
     assert_has(&error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run"))), "add /");
 }
 
@@ -179,6 +181,11 @@ mod programs {
     #[test]
     fn real_seaweedfs_takes_a_backup_despite_failing_requests() {
         Bucket::on_seaweedfs().iter().for_each(backs_up_in_parts_and_resumes_downloads);
+    }
+
+    #[test]
+    fn real_minio_takes_a_backup_despite_failing_requests() {
+        Bucket::on_minio().iter().for_each(backs_up_in_parts_and_resumes_downloads);
     }
 
     #[test]

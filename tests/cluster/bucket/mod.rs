@@ -4,6 +4,7 @@ mod archive;
 mod commands;
 mod credentials;
 mod disaster;
+mod uploads;
 
 use std::process::Command;
 use std::time::Duration;

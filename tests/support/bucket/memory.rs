@@ -47,6 +47,11 @@ impl Objects {
             ("POST", Some(id)) => {
                 let parts = Vec::from_iter(self.uploads.remove(id).unwrap().1.into_values());
                 assert!(parts.iter().rev().skip(1).all(|part| part.len() >= PART_BYTES_MIN));
+                // R2 also requires equal parts, of which the last may be shorter.
+                let (last, others) = parts.split_last().unwrap();
+                assert!(
+                    others.iter().all(|it| it.len() == parts[0].len() && it.len() >= last.len())
+                );
                 self.objects.insert(key.to_owned(), parts.concat());
                 xml("<CompleteMultipartUploadResult/>".into())
             }

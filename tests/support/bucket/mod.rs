@@ -33,6 +33,8 @@ pub enum Fault {
     Delay(Duration),
     /// The request is executed, and the connection breaks after this many bytes of the response.
     Cut(usize),
+    /// The bucket in memory ignores `If-None-Match` in this request, which creates an object.
+    Unconditional,
 }
 
 type Faults = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
@@ -80,6 +82,15 @@ impl Bucket {
                     execute()
                 }
                 Some(Fault::Cut(bytes)) => execute().into_iter().take(bytes).collect(),
+                Some(Fault::Unconditional) => {
+                    shared
+                        .lock()
+                        .unwrap()
+                        .memory
+                        .objects
+                        .remove(&request.path["/backups/".len()..]);
+                    execute()
+                }
             }
         });
         Bucket { endpoint, state, _server: server }

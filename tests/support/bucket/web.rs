@@ -45,6 +45,19 @@ impl Request {
         self.method == "DELETE" || self.query.contains_key("delete")
     }
 
+    pub fn is_listing(&self) -> bool {
+        self.query.contains_key("list-type")
+    }
+
+    pub fn is_completion(&self) -> bool {
+        self.method == "POST" && self.query.contains_key("uploadId")
+    }
+
+    /// Whether it makes an object appear.
+    pub fn is_creation(&self) -> bool {
+        self.method == "PUT" && self.query.is_empty() || self.is_completion()
+    }
+
     pub fn is_download(&self) -> bool {
         self.method == "GET" && self.path.matches('/').count() > 1 && !self.path.ends_with('/')
     }
