@@ -1,9 +1,10 @@
 //! Deletes the archive directories of removed members, once their last file has expired. A member
 //! prunes only its own directory, and only while it runs.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use kvorum_bucket::Address;
@@ -31,13 +32,16 @@ impl Sweeper {
     pub fn new(config: &Config) -> Option<Sweeper> {
         let archive = config.archive_dir.clone().filter(|it| !Address::is_one(it))?;
         let retention = config.archive_retention;
+        let mut first_seen = BTreeMap::new();
         let thread =
             OnDemand::new(ThreadOptions::named("kvorum-archive"), move |(seeds, placement)| {
                 // The members report an archive that cannot be read.
                 for path in
                     fs::read_dir(&archive).into_iter().flatten().flatten().map(|it| it.path())
                 {
-                    if let Err(error) = expire(&path, retention, &seeds, &placement) {
+                    if let Err(error) =
+                        expire(&path, retention, &mut first_seen, &seeds, &placement)
+                    {
                         log::warn!(
                             "keeping the expired archive {} for now: {error}",
                             path.display()
@@ -60,9 +64,12 @@ impl Sweeper {
 
 /// Deletes a directory if its group's leader reports its node as removed. The directories of other
 /// clusters, of a group that has left the store, and from before a rebuild may be the last copy.
+///
+/// The wall clock may be wrong, so the period must also pass after the time in `first_seen`.
 fn expire(
     path: &Path,
     retention: Duration,
+    first_seen: &mut BTreeMap<PathBuf, Instant>,
     seeds: &Seeds,
     placement: &Placement,
 ) -> Result<(), Error> {
@@ -71,9 +78,12 @@ fn expire(
         let group = placement.groups.iter().find(|group| group.cluster == Some(cluster.0))?;
         (!group.members.is_empty() && group.member(node).is_none()).then_some((group, node))
     });
-    let has_expired =
-        || last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention));
-    let Some((group, node)) = former.filter(|_| has_expired()) else { return Ok(()) };
+    let Some((group, node)) = former else { return Ok(()) };
+    if first_seen.entry(path.to_owned()).or_insert_with(Instant::now).elapsed() <= retention
+        || !last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention))
+    {
+        return Ok(());
+    }
     let connection = Connection::new(seeds.clone())?;
     let (report, status) = connection.report_at(group, &placement.addresses(group))?;
     if !report.members.is_retired(node) {
