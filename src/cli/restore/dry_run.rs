@@ -35,7 +35,7 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     };
     let (history, first) = History::open(&flags.sources, goal, flags.at.cluster, spill)?;
     let map = map_of(&first.remains).cloned().unwrap_or_default();
-    let mut has_faults = report(first)? || history.has_gap;
+    let mut has_faults = report(first)?;
     let is_other = |group: &&Group| group.number != map.own && !flags.at.is_in_one_group();
     for group in map.groups.iter().filter(is_other) {
         has_faults |= report(history.read_group(group, flags.allow_idle)?)?;

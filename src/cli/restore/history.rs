@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use kvorum_core::SalvagedState;
-use kvorum_protocol::shards::{Group, Map};
+use kvorum_protocol::shards::{Group, Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs};
 use kvorum_state::store::HashSecret;
 use kvorum_storage::archive::{ArchiveError, Catalog, Point, Range, Rebuilt, Rfc3339};
@@ -39,11 +39,9 @@ pub(crate) struct History {
     spill: Spill,
     goal: Goal,
     /// The ID of the store, if it is sharded.
-    store: u64,
+    store: Option<u64>,
     /// The time after which the latest state omits all writes, so that the groups fit each other.
     cut: Option<LogTimeMs>,
-    /// Whether the latest state lacks writes that follow a gap.
-    pub has_gap: bool,
     /// The clusters whose logs contain the goal, or only the one that was requested.
     pub clusters: Vec<ClusterId>,
 }
@@ -51,6 +49,12 @@ pub(crate) struct History {
 /// Returns the map of a group, or `None` if the cluster is not sharded.
 pub(crate) fn map_of(remains: &SalvagedState) -> Option<&Map> {
     remains.state.store.slots.record().map(|record| &record.map)
+}
+
+fn other_store(group: u32) -> Error {
+    Error::Refused(format!(
+        "the sources have group {group} of another store; give those of one store"
+    ))
 }
 
 impl Archived {
@@ -105,20 +109,13 @@ impl History {
         spill: Spill,
     ) -> Result<(History, Archived), Error> {
         let catalog = open_catalog(sources, spill.downloads())?;
-        let mut history = History {
-            catalog,
-            spill,
-            goal,
-            store: 0,
-            cut: None,
-            has_gap: false,
-            clusters: Vec::new(),
-        };
+        let mut history =
+            History { catalog, spill, goal, store: None, cut: None, clusters: Vec::new() };
         let first = match goal {
             Goal::At(point) => history.choose_at(point, cluster)?,
             Goal::Latest => history.choose_latest(cluster)?,
         };
-        history.store = map_of(&first.remains).map_or(0, |map| map.store);
+        history.store = map_of(&first.remains).map(|map| map.store);
         Ok((history, first))
     }
 
@@ -157,7 +154,9 @@ impl History {
                 && Archived::read(&self.catalog, range, point, &self.spill)
                     .is_ok_and(|it| map_of(&it.remains).is_some_and(|it| it.store == map.store))
         };
-        self.has_gap = latest::check_choice(&self.catalog, &chosen, cluster.is_some(), has_left)?;
+        latest::check_choice(&self.catalog, &chosen, cluster.is_some(), has_left)?;
+        latest::check_ends(&self.catalog, &chosen, cluster.is_some())?;
+        latest::warn_of_early_ends(&chosen, &map);
         self.clusters = if cluster.is_some() {
             vec![newest]
         } else {
@@ -201,21 +200,27 @@ impl History {
                 (range, latest::point_in(range, self.cut))
             }
         };
-        Archived::read(&self.catalog, range, point, &self.spill)
+        self.read_own(range, point)
     }
 
     /// Returns the state of a group of the store.
     pub(super) fn read_group(&self, group: &Group, allows_idle: bool) -> Result<Archived, Error> {
         let (range, point) = self.locate(group, allows_idle)?;
-        let archived = Archived::read(&self.catalog, range, point, &self.spill)?;
-        // A group that was still joining has no map.
-        if map_of(&archived.remains).is_some_and(|map| map.store != self.store) {
-            return Err(Error::Refused(format!(
-                "the sources have group {} of another store; give those of one store",
-                group.number
-            )));
+        let archived = self.read_own(range, point)?;
+        // Only a group that was still joining has no map.
+        match group.number == ROOT && map_of(&archived.remains).is_none() {
+            true => Err(other_store(ROOT)),
+            false => Ok(archived),
         }
-        Ok(archived)
+    }
+
+    /// Returns a state, unless it belongs to another store than the first one.
+    fn read_own(&self, range: &Range, point: Point) -> Result<Archived, Error> {
+        let archived = Archived::read(&self.catalog, range, point, &self.spill)?;
+        match map_of(&archived.remains) {
+            Some(map) if self.store.is_some_and(|it| it != map.store) => Err(other_store(map.own)),
+            _ => Ok(archived),
+        }
     }
 
     /// Finds the goal in a group's own log. An archive that ends before a time may be that of an
@@ -253,7 +258,10 @@ impl History {
         let own = self.catalog.ranges.iter().filter(|range| range.cluster == cluster);
         let earlier = own.clone().rfind(|range| range.end().1 < time);
         let is_last = |range: &&Range| {
-            own.clone().all(|it| it.timeline() != range.timeline() || it.end() <= range.end())
+            !self.catalog.ends_at_damage(range)
+                && own
+                    .clone()
+                    .all(|it| it.timeline() != range.timeline() || it.end() <= range.end())
         };
         let at = format!(" at {point}");
         match earlier.filter(is_last).filter(|range| range.coverage().is_some()) {

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use kvorum_core::shards::{Holdings, Scope, reconcile};
+use kvorum_protocol::shards::Map;
 use kvorum_protocol::{Batch, ClusterId, LogTimeMs, Op};
 use kvorum_storage::archive::{Catalog, Point, Range, Ranges, Rfc3339};
 
@@ -16,12 +17,17 @@ const CUTS_MS: [u64; 5] = [1000, 2000, 4000, 8000, 16_000];
 /// Groups whose archives end further apart are compared without a search for moves in their logs.
 const SPREAD_MS_MAX: u64 = 10 * 60_000;
 
+/// Groups with writes end within the five seconds that an upload may take, so this is unusual.
+const EARLY_END_MS: u64 = 10_000;
+
 /// Returns the restorable range with the newest write, among those of `cluster` if it is given.
 pub(super) fn newest(catalog: &Catalog, cluster: Option<ClusterId>) -> Result<&Range, Error> {
     let ranges =
         catalog.ranges.iter().filter(|it| cluster.is_none_or(|cluster| cluster == it.cluster));
     let restorable = ranges.filter(|range| range.coverage().is_some());
-    restorable.max_by_key(|range| (range.end().1, range.end().0)).ok_or_else(|| {
+    // A range can end at a moment when the clock was ahead.
+    let last = restorable.clone().filter(|range| !restorable.clone().any(|it| it.succeeds(range)));
+    last.max_by_key(|range| (range.end().1, range.end().0)).ok_or_else(|| {
         let (which, available) =
             (if cluster.is_some() { " of this cluster" } else { "" }, catalog.coverage());
         let message = format!(
@@ -43,8 +49,7 @@ pub(super) fn point_in(range: &Range, cut: Option<LogTimeMs>) -> Point {
 }
 
 /// Fails unless each other history is an earlier part of the `chosen` ones, or a group that
-/// `has_left` their store. If a cluster `is_named`, only its store's clusters count. Returns
-/// whether later writes exist that cannot be restored.
+/// `has_left` their store. If a cluster `is_named`, only its store's clusters count.
 ///
 /// The newest write alone must not decide: after the loss of all machines, it is often that of an
 /// empty store that has started in their place. A store that was restored from another one does
@@ -55,33 +60,14 @@ pub(super) fn check_choice(
     chosen: &[&Range],
     is_named: bool,
     has_left: impl Fn(&Range) -> bool,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let is_chosen = |range: &Range| chosen.iter().any(|it| std::ptr::eq(*it, range));
-    let is_of_store = |range: &Range| chosen.iter().any(|it| it.cluster == range.cluster);
-    let is_later = |range: &Range| match chosen.iter().find(|it| it.cluster == range.cluster) {
-        Some(own) => range.end().1 > own.end().1,
-        None => chosen.iter().all(|it| range.end().1 > it.end().1),
+    let is_rival = |range: &Range| {
+        range.coverage().is_some()
+            && !chosen.iter().any(|it| it.succeeds(range) || it.supersedes(range))
+            && !has_left(range)
     };
-    let (mut has_rival, mut has_gap) = (false, false);
-    for range in catalog.ranges.iter().filter(|it| !is_chosen(it) && (!is_named || is_of_store(it)))
-    {
-        match range.coverage() {
-            Some(_) if chosen.iter().any(|it| succeeds(it, range)) => {}
-            Some(_) if has_left(range) || chosen.iter().any(|it| it.includes_end_of(range)) => {}
-            Some(_) => has_rival = true,
-            None if is_later(range) => {
-                has_gap = true;
-                warn(format_args!(
-                    "warning: cluster {:016x} has later writes, up to {}, which cannot be restored \
-                     because they follow a gap and have no snapshot",
-                    range.cluster.0,
-                    Rfc3339(range.end().1)
-                ));
-            }
-            None => {}
-        }
-    }
-    if has_rival {
+    if others(catalog, chosen, is_named).any(is_rival) {
         let is_shared = |range: &&Range| !is_chosen(range) && range.cluster == chosen[0].cluster;
         let has_twin = catalog.ranges.iter().filter(is_shared).any(|it| it.coverage().is_some());
         let remedy = match is_named {
@@ -90,26 +76,90 @@ pub(super) fn check_choice(
         };
         for range in catalog.ranges.iter().filter(|it| it.coverage().is_some()) {
             let (cluster, time) = (range.cluster.0, Rfc3339(range.end().1));
-            let directory =
-                range.timeline().map(|it| format!(" directory={it}")).unwrap_or_default();
+            // The address of a directory stands for its longest history.
+            let is_longer = |it: &Range| {
+                it.timeline() == range.timeline()
+                    && it.end().0 > range.end().0
+                    && !it.succeeds(range)
+            };
+            let timeline = range.timeline().filter(|_| !catalog.ranges.iter().any(is_longer));
+            let directory = timeline.map(|it| format!(" directory={it}")).unwrap_or_default();
             warn(format_args!("found cluster={cluster:016x} last_write={time}{directory}"));
         }
         let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
         let hint = match has_twin {
-            true => "stores with one cluster ID differ only in their directories, and --dry-run \
-                     with a directory prints its number of keys"
+            true => "of stores with one cluster ID, name one by its directory, or by its \
+                     last_write as --to-time; --dry-run then prints its number of keys"
                 .to_owned(),
             false => format!("the newest write is that of cluster {cluster:016x}, at {time}"),
         };
         return Err(Error::Refused(format!("several stores {remedy}; {hint}")));
     }
-    Ok(has_gap)
+    Ok(())
 }
 
-/// Whether a range continues an earlier one of its cluster, after a gap.
-fn succeeds(later: &Range, earlier: &Range) -> bool {
-    let ((start, start_time), (end, end_time)) = (later.start(), earlier.end());
-    later.cluster == earlier.cluster && end_time <= start_time && end <= start
+/// Returns the ranges beside the `chosen` ones. If a cluster `is_named`, only its store's count.
+fn others<'a>(
+    catalog: &'a Catalog,
+    chosen: &[&Range],
+    is_named: bool,
+) -> impl Iterator<Item = &'a Range> {
+    catalog.ranges.iter().filter(move |range| {
+        !chosen.iter().any(|it| std::ptr::eq(*it, *range))
+            && (!is_named || chosen.iter().any(|it| it.cluster == range.cluster))
+    })
+}
+
+/// Fails if the sources have later writes than the `chosen` ranges, which cannot be restored.
+pub(super) fn check_ends(
+    catalog: &Catalog,
+    chosen: &[&Range],
+    is_named: bool,
+) -> Result<(), Error> {
+    let before = |range: &Range| match chosen.iter().find(|it| it.cluster == range.cluster) {
+        Some(own) => Some(*own).filter(|own| range.succeeds(own) || range.end().1 > own.end().1),
+        None => chosen.iter().all(|it| range.end().1 > it.end().1).then_some(chosen[0]),
+    };
+    let baseless = others(catalog, chosen, is_named).filter(|it| it.coverage().is_none());
+    let gaps = baseless.filter_map(|later| {
+        let (cluster, time) = (later.cluster.0, Rfc3339(later.end().1));
+        let cause = format!(
+            "cluster {cluster:016x} has writes up to {time} that follow a gap and have no snapshot"
+        );
+        Some((before(later)?, cause))
+    });
+    let damaged = chosen.iter().filter(|range| catalog.ends_at_damage(range)).map(|range| {
+        (*range, format!("the last segment of cluster {:016x} is damaged", range.cluster.0))
+    });
+    let Some((range, cause)) = gaps.chain(damaged).min_by_key(|(range, _)| range.end().1) else {
+        return Ok(());
+    };
+    let point = match chosen {
+        [_] => format!("--to-version {} --cluster {:016x}", range.end().0, range.cluster.0),
+        _ => format!("--to-time {}, and for `restore` --allow-idle", Rfc3339(range.end().1)),
+    };
+    let message = format!(
+        "cannot restore the latest state: {cause}; add another member's archive, let a running \
+         store repair its archive, or accept the loss of the writes after {} with {point}",
+        Rfc3339(range.end().1)
+    );
+    Err(Error::Command(message.into()))
+}
+
+/// Warns of each group that ends much earlier than another. The archive cannot show whether it was
+/// idle, or has failed.
+pub(super) fn warn_of_early_ends(groups: &[&Range], map: &Map) {
+    let last = groups.iter().map(|range| range.end().1).max().unwrap_or_default();
+    for range in groups.iter().filter(|range| last.0 - range.end().1.0 > EARLY_END_MS) {
+        let group = map.groups.iter().find(|group| group.cluster == range.cluster.0);
+        warn(format_args!(
+            "warning: the archive of group {} ends at {}, {} seconds earlier than that of another \
+             group; unless the group was idle, its later writes are missing",
+            group.map_or(map.own, |group| group.number),
+            Rfc3339(range.end().1),
+            (last.0 - range.end().1.0) / 1000
+        ));
+    }
 }
 
 /// Returns the time at which to stop all groups if their ends would lose slots.

@@ -237,13 +237,10 @@ impl Search<'_> {
             && self.flags.key.as_ref().is_none_or(|pattern| has_key(pattern.as_bytes()))
     }
 
-    /// Prints the matches in a batch. Breaks after the end of the time range.
-    fn batch(&mut self, cluster: ClusterId, batch: &Batch) -> io::Result<ControlFlow<()>> {
-        let time = batch.header().log_time;
-        if self.flags.until.is_some_and(|until| time > until) {
-            return Ok(ControlFlow::Break(()));
-        }
-        if self.flags.since.is_none_or(|since| time >= since) {
+    /// Prints the matches in a batch.
+    fn batch(&mut self, cluster: ClusterId, batch: &Batch) -> io::Result<()> {
+        let (time, FindFlags { since, until, .. }) = (batch.header().log_time, self.flags);
+        if since.is_none_or(|since| time >= since) && until.is_none_or(|until| time <= until) {
             let mut args = Args::new();
             for (index, command) in batch.entries() {
                 each_action(command, &mut args, &mut |action| match self.is_wanted(action) {
@@ -252,7 +249,7 @@ impl Search<'_> {
                 })?;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     fn print(
@@ -308,23 +305,23 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
     for range in
         catalog.ranges.iter().filter(|it| flags.since.is_none_or(|since| since <= it.end().1))
     {
-        let mut printed = Ok(ControlFlow::Continue(()));
+        let mut printed = Ok(());
         let read = range.read_since(
             flags.since.unwrap_or_default(),
             flags.until.map(Point::Time),
             &mut |batch| {
                 printed = search.batch(range.cluster, batch);
-                *printed.as_ref().unwrap_or(&ControlFlow::Break(()))
+                if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             },
         );
-        _ = printed.map_err(Error::of_listing)?;
+        printed.map_err(Error::of_listing)?;
         damage = damage.or(read.err());
     }
     for (cluster, batch) in &catalog.uncommitted {
         // Another source may have the entries, or those that have replaced them.
         let last = Point::Version(batch.header().last_index());
         if !search.coverage.iter().any(|range| range.cluster == *cluster && range.contains(last)) {
-            _ = search.batch(*cluster, batch).map_err(Error::of_listing)?;
+            search.batch(*cluster, batch).map_err(Error::of_listing)?;
         }
     }
     search.out.flush().map_err(Error::of_listing)?;

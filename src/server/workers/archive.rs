@@ -145,6 +145,7 @@ impl ArchiveThread {
             }
             None => Archiver::new(config, local, Box::new(open)),
         };
+        archiver.remember(location.marks());
         let shared = Arc::new(Shared::default());
         shared.lock().progress.gaps = earlier_gaps;
         let handle = ArchiveThread(Arc::clone(&shared));
@@ -224,7 +225,7 @@ impl Feed for Link<'_> {
 
     fn report(&mut self, progress: &Progress) {
         let gaps = self.earlier_gaps.saturating_add(progress.gaps);
-        self.location.record(gaps, progress.timeline);
+        self.location.record(gaps, progress.timeline, &progress.marks);
         self.shared.update(|mailbox| mailbox.progress = Progress { gaps, ..progress.clone() });
     }
 }

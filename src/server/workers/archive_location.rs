@@ -11,7 +11,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use kvorum_bucket::Address;
-use kvorum_storage::archive::{ArchiveError, Located};
+use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_storage::archive::{ArchiveError, Located, Mark};
 use kvorum_storage::disk::{Disk, FileDisk, sync_directory};
 
 const STATE_NAME: &str = "archive.json";
@@ -26,6 +27,7 @@ struct State {
     /// Whether that is on another file system than both the data and `/`.
     is_separate: bool,
     gaps: u64,
+    marks: Arc<[Mark]>,
 }
 
 /// A node's directory in the archive, and its record in the data directory.
@@ -66,6 +68,7 @@ impl Location {
                     token: json["token"].as_u64().unwrap_or(0),
                     is_separate: json["is_separate"].as_bool().unwrap_or(true),
                     gaps: json["gaps"].as_u64().unwrap_or(0),
+                    marks: json["marks"].as_array().into_iter().flatten().map_while(mark).collect(),
                 })
             }
         };
@@ -91,12 +94,18 @@ impl Location {
             .filter(|token| *token != 0 && Path::new(&self.state.path) == self.archive)
     }
 
-    /// Records the number of gaps, and the timeline in a bucket.
-    pub fn record(&mut self, gaps: u64, timeline: Option<u64>) {
-        self.state.gaps = gaps;
+    /// Returns the recorded ages of the archive's files.
+    #[must_use]
+    pub fn marks(&self) -> Arc<[Mark]> {
+        Arc::clone(&self.state.marks)
+    }
+
+    /// Records the number of gaps, the timeline in a bucket, and the ages of the files.
+    pub fn record(&mut self, gaps: u64, timeline: Option<u64>, marks: &Arc<[Mark]>) {
+        (self.state.gaps, self.state.marks) = (gaps, Arc::clone(marks));
         if let Some(token) = timeline.filter(|_| timeline != self.timeline()) {
             let path = self.archive.to_string_lossy().into_owned();
-            self.state = State { path, token, is_separate: false, gaps };
+            self.state = State { path, token, is_separate: false, ..self.state.clone() };
         }
         // A full data disk must not stop the archive. The next call tries again.
         let _ = self.save();
@@ -133,7 +142,7 @@ impl Location {
         let (disk, token) = (FileDisk::open(&self.directory(), false)?, rand::random());
         let written = disk.write_file(&token_name(token), b"").and_then(|()| disk.sync_dir());
         written.map_err(failed("write", &self.directory()))?;
-        self.state = State { path, token, is_separate: is_separate(), gaps: self.state.gaps };
+        self.state = State { path, token, is_separate: is_separate(), ..self.state.clone() };
         if self.save().is_ok() {
             // The file usually does not exist.
             let _ = fs::remove_file(accept);
@@ -148,14 +157,22 @@ impl Location {
 
     fn save(&mut self) -> io::Result<()> {
         if self.saved.as_ref() != Some(&self.state) {
-            let State { path, token, is_separate, gaps } = &self.state;
-            let json =
-                json!({"path": path, "token": token, "is_separate": is_separate, "gaps": gaps});
+            let State { path, token, is_separate, gaps, marks } = &self.state;
+            let marks = Vec::from_iter(marks.iter().map(|it| [it.index.0, it.time.0, it.age_ms]));
+            let json = json!({
+                "path": path, "token": token, "is_separate": is_separate, "gaps": gaps,
+                "marks": marks,
+            });
             self.local.replace_file(STATE_TMP_NAME, STATE_NAME, json.to_string().as_bytes())?;
             self.saved = Some(self.state.clone());
         }
         Ok(())
     }
+}
+
+fn mark(json: &Value) -> Option<Mark> {
+    let (index, time) = (LogIndex(json[0].as_u64()?), LogTimeMs(json[1].as_u64()?));
+    Some(Mark { index, time, age_ms: json[2].as_u64()? })
 }
 
 fn token_name(token: u64) -> String {

@@ -10,16 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, LogIndex, LogTimeMs};
+use kvorum_protocol::{Batch, LogIndex};
 
 use super::bucket::{BucketConfig, SharedBucket};
 use super::destination::{Destination, Permits};
 use super::directory::{Opener, OwnDirectory};
 use super::error::ArchiveError;
-use super::feed::{Feed, Located, Order, Progress};
+use super::feed::{Feed, Located, Order, Progress, Role};
 use super::inventory::Base;
 use super::local::Local;
-use super::point::{Checkpoint, age, continues};
+use super::point::{Checkpoint, continues};
+use super::retention::{Mark, Retention};
 use crate::disk::Disk;
 use crate::snapshot::{Reader, SnapshotError};
 use crate::wal::{Identity, WalError};
@@ -38,7 +39,7 @@ const BASE_RETRY_PAUSE_MS: u64 = 30_000;
 const LOG_PER_BASE: u64 = 4;
 
 /// A new base is also due this many times per retention period, so that old files expire.
-const BASES_PER_RETENTION: u32 = 4;
+const BASES_PER_RETENTION: u64 = 4;
 
 /// Bases that are due only by age average at most this many bytes per millisecond (1 MB/s).
 const BASE_BYTES_PER_MS: u64 = 1000;
@@ -81,6 +82,7 @@ impl Default for ArchiveSizes {
 pub struct Archiver {
     config: ArchiveConfig,
     local: Local,
+    retention: Retention,
     destination: Box<dyn Destination>,
     /// The destination's last answer; `None` at first, and after an error in copying the log.
     permits: Option<Permits>,
@@ -138,8 +140,7 @@ impl Archiver {
         local: Arc<dyn Disk>,
         bucket: BucketConfig,
     ) -> Archiver {
-        let bucket =
-            SharedBucket::new(bucket, config.identity.cluster, milliseconds(config.retention));
+        let bucket = SharedBucket::new(bucket, config.identity.cluster, config.sizes.write_bytes);
         Archiver::to(config, local, Box::new(bucket))
     }
 
@@ -150,6 +151,7 @@ impl Archiver {
     ) -> Archiver {
         Archiver {
             local: Local::new(local, config.identity.node),
+            retention: Retention::new(config.retention, Vec::new()),
             config,
             destination,
             permits: None,
@@ -163,13 +165,19 @@ impl Archiver {
         }
     }
 
+    /// Continues with the last value of [`Progress::marks`] from before a restart.
+    pub fn remember(&mut self, marks: Arc<[Mark]>) {
+        self.retention.marks = marks.to_vec();
+        self.progress.marks = marks;
+    }
+
     /// Copies one write's worth of the log, and a base if one is due. Returns whether the next step
     /// has work without a new order.
     pub fn step(&mut self, feed: &mut dyn Feed) -> bool {
         let order = feed.order();
         let mut has_more = self.step_log(&order, feed);
         let mut wants_snapshot = self.is_cut_off;
-        if self.is_cut_off || !self.is_base_due(&order) {
+        if self.is_cut_off || !self.is_base_due() {
             self.base_failure.take_if(|_| self.permits.is_some());
         } else if order
             .has_passed(BASE_RETRY_PAUSE_MS, self.base_failure.as_ref().map(|it| it.at_ms))
@@ -190,6 +198,9 @@ impl Archiver {
         let checkpoint = order.checkpoint().filter(|it| self.checkpoints.back() != Some(it));
         self.checkpoints.extend(checkpoint);
         self.checkpoints.drain(..self.checkpoints.len().saturating_sub(CHECKPOINTS_MAX));
+        if self.retention.advance(order) || self.progress.marks.is_empty() {
+            self.progress.marks = self.retention.marks[..].into();
+        }
         if self.log_failure.as_ref().is_some_and(|it| !it.is_retry_due(order)) {
             return false;
         }
@@ -246,8 +257,6 @@ impl Archiver {
 
     /// Returns whether more work is waiting.
     fn copy_log(&mut self, order: &Order, feed: &mut dyn Feed) -> Result<bool, ArchiveError> {
-        let retention_ms = milliseconds(self.config.retention);
-        let keep_from = LogTimeMs(order.now_ms.saturating_sub(retention_ms));
         let located = feed.locate()?;
         if located != Located::Same {
             self.is_late = located == Located::Other;
@@ -256,8 +265,9 @@ impl Archiver {
             self.destination.close();
         }
         let before = self.destination.end();
-        let permits =
-            *self.permits.insert(self.destination.prepare(order, &mut self.local, keep_from)?);
+        let permits = self.destination.prepare(order, &mut self.local, &mut self.retention)?;
+        self.permits = Some(permits);
+        self.progress.failures += u64::from(permits.has_failed);
         self.is_late |= permits.is_late;
         self.progress.gaps += u64::from(permits.has_new_gap);
         if permits.has_new_gap || self.destination.end().is_none() {
@@ -278,6 +288,7 @@ impl Archiver {
             feed.claim_space(batches.iter().map(|it| it.bytes().len() as u64).sum())?;
             let is_within = |it: &&Checkpoint| end.index < it.index && it.index <= last;
             self.destination.append(&batches, self.checkpoints.iter().rfind(is_within).copied())?;
+            self.retention.note(self.destination.end());
         }
         Ok(permits.has_more || self.destination.end().is_some_and(|end| end.index < order.last()))
     }
@@ -290,8 +301,13 @@ impl Archiver {
         feed: &mut dyn Feed,
     ) -> Result<Option<LogEnd>, ArchiveError> {
         let former = self.destination.end();
+        // A leader has all committed entries of its history.
+        let has_diverged = former.is_some_and(|end| {
+            order.has_diverged_from(&end)
+                || order.role == Role::Leader && order.committed.index < end.index
+        });
         if let Some(end) = former {
-            self.is_cut_off |= order.has_diverged_from(&end) || end.index < order.floor;
+            self.is_cut_off |= has_diverged || end.index < order.floor;
             if !self.is_cut_off {
                 return Ok(former);
             }
@@ -300,7 +316,9 @@ impl Archiver {
             _ if self.is_late && former.is_none() && order.floor == LogIndex(0) => {
                 LogEnd::default()
             }
-            Some(newest) if former.is_none_or(|end| age(&newest.end) > age(&end)) => newest.end,
+            // The runs overlap, which shows a reader that the new one is no continuation.
+            _ if has_diverged && order.committed.index == order.last() => order.committed,
+            Some(newest) if former.is_none_or(|end| newest.end.index > end.index) => newest.end,
             None if former.is_none() && order.floor == LogIndex(0) => LogEnd::default(),
             _ => {
                 self.is_cut_off = true;
@@ -315,7 +333,7 @@ impl Archiver {
             feed.report(&self.progress);
             log::warn!(
                 "the archive has a gap after version {end}, because this node's log no longer \
-                 continues from there; it resumes with the snapshot at version {}",
+                 continues from there; it resumes after version {}",
                 start.index
             );
         }
@@ -347,16 +365,17 @@ impl Archiver {
 
     // Bases
 
-    fn is_base_due(&self, order: &Order) -> bool {
+    fn is_base_due(&self) -> bool {
         let end = self.permits.filter(|it| it.bases).and_then(|_| self.destination.end());
         let Some(end) = end else { return false };
         let Some(base) = self.destination.anchor() else { return true };
         let log_bytes_max = base.base_bytes.saturating_mul(LOG_PER_BASE);
         let is_long = base.log_bytes >= log_bytes_max.max(self.config.sizes.base_log_bytes_min);
-        let interval_ms = milliseconds(self.config.retention / BASES_PER_RETENTION);
+        let interval_ms = self.retention.period_ms / BASES_PER_RETENTION;
         let interval_ms = interval_ms.max(base.base_bytes / BASE_BYTES_PER_MS);
-        let is_old = order.now_ms.saturating_sub(base.end.time.0) >= interval_ms;
-        end.index > base.end.index && (is_long || is_old)
+        let is_old = self.retention.age_ms(&base.end) >= interval_ms;
+        let is_deferred = self.permits.is_some_and(|it| it.defers_base);
+        end.index > base.end.index && (is_long || is_old) && !is_deferred
     }
 
     /// Copies the node's newest snapshot.
@@ -411,8 +430,4 @@ impl Archiver {
         }
         copy.finish().map(|()| Copied::Base)
     }
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

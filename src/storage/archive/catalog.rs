@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kvorum_bucket::Address;
 use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, ClusterId, LogIndex, MemberList, Op, Term};
+use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, MemberList, Op, Term};
 
 use super::bucket::{self, Buckets};
 use super::error::ArchiveError;
@@ -29,6 +29,8 @@ pub struct Catalog {
     pub uncommitted: Vec<(ClusterId, Batch)>,
     /// The errors of the files that are left out, because they cannot be read.
     pub unreadable: Vec<ArchiveError>,
+    /// The ends of the directories whose last segments are among those files.
+    damaged_ends: Vec<LogEnd>,
 }
 
 /// Whether `path` is an archive or one member's directory in an archive, and not a data directory.
@@ -104,6 +106,12 @@ impl Catalog {
         self.ranges.iter().map(|range| range.span.end.term).max().unwrap_or_default()
     }
 
+    /// Whether an unreadable segment has the writes after a range.
+    #[must_use]
+    pub fn ends_at_damage(&self, range: &Range) -> bool {
+        self.damaged_ends.contains(&range.span.end)
+    }
+
     /// Returns the range that contains `point`, among those of `cluster` if it is given.
     ///
     /// # Errors
@@ -123,6 +131,9 @@ impl Catalog {
         if ranges.iter().any(has_begun) {
             ranges.retain(has_begun);
         }
+        if let Point::Time(time) = point {
+            ranges = self.contenders(&ranges, time);
+        }
         match ranges[..] {
             [range] => Ok(range),
             [] => Err(ArchiveError::NotCovered { point: Some(point), available: self.coverage() }),
@@ -131,6 +142,25 @@ impl Catalog {
                 Err(ArchiveError::Ambiguous { point, candidates })
             }
         }
+    }
+
+    /// Returns the histories that a time can mean, given the ranges that contain it.
+    fn contenders<'a>(&'a self, ranges: &[&'a Range], time: LogTimeMs) -> Vec<&'a Range> {
+        let is_among = |range: &Range| ranges.iter().any(|it| std::ptr::eq(*it, range));
+        let ends_then = |range: &Range| range.span.end.time == time;
+        let is_meant = |range: &&Range| {
+            // The time of its last write names one of two histories in a directory.
+            if ranges.iter().any(|it| it.cluster == range.cluster && ends_then(it)) {
+                return is_among(range) && ends_then(range);
+            }
+            // A range that ends while the clock is ahead seems to contain the times of later ones.
+            let is_succeeded = ranges.iter().any(|it| it.succeeds(range));
+            // An idle store ends earlier than its copy, but has a state at that time too.
+            let is_idle =
+                range.span.end.time < time && ranges.iter().any(|it| it.competes_with(range));
+            is_among(range) && !is_succeeded || is_idle
+        };
+        self.ranges.iter().filter(is_meant).collect()
     }
 
     /// Checks every byte of the bases and batches. Returns the errors of all damaged files.
@@ -160,6 +190,7 @@ struct Found {
     bases: Vec<(BaseFile, Base)>,
     uncommitted: Vec<(ClusterId, Batch)>,
     unreadable: Vec<ArchiveError>,
+    damaged_ends: Vec<LogEnd>,
 }
 
 impl Found {
@@ -185,16 +216,22 @@ impl Found {
     }
 
     fn into_catalog(self) -> Catalog {
-        let Found { parts, bases, uncommitted, unreadable } = self;
-        Catalog { ranges: Range::join(parts, bases), uncommitted, unreadable }
+        let Found { parts, bases, uncommitted, unreadable, damaged_ends } = self;
+        Catalog { ranges: Range::join(parts, bases), uncommitted, unreadable, damaged_ends }
     }
 
     fn add(&mut self, disk: Arc<dyn Disk>) {
-        let Inventory { bases, segments, mut unreadable, .. } = match Inventory::read(&*disk) {
-            Ok(inventory) => inventory,
-            Err(error) => return self.unreadable.push(error),
-        };
+        let Inventory { bases, segments, mut unreadable, last_sequence } =
+            match Inventory::read(&*disk) {
+                Ok(inventory) => inventory,
+                Err(error) => return self.unreadable.push(error),
+            };
         self.unreadable.append(&mut unreadable);
+        if segments.last().map_or(0, |last| last.sequence) < last_sequence {
+            self.damaged_ends.extend(segments.last().map(|last| last.span.end));
+            self.damaged_ends
+                .extend(bases.last().map(|last| last.end).filter(|_| segments.is_empty()));
+        }
         if let Some(owner) = wal::owner(&*disk) {
             self.add_log(&disk, &owner, bases.last());
         }
@@ -210,7 +247,9 @@ impl Found {
     fn add_log(&mut self, disk: &Arc<dyn Disk>, owner: &Identity, newest: Option<&Base>) {
         let mut spans: Vec<Span> = Vec::new();
         let mut extend = |start: &LogEnd, batch: &Batch| match spans.last_mut() {
-            Some(last) if last.end == *start => last.extend(batch.header()),
+            Some(last) if last.end == *start && start.time <= batch.header().log_time => {
+                last.extend(batch.header())
+            }
             _ => spans.push(Span::of(*start, batch.header())),
         };
         let mut voters = SoleVoter { owner, is_sole: None };

@@ -1,23 +1,27 @@
 //! The interface through which the archiver writes to a directory or a bucket.
 
 use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, LogTimeMs};
+use kvorum_protocol::Batch;
 
 use super::error::ArchiveError;
 use super::feed::{Order, Progress};
 use super::inventory::Base;
 use super::local::Local;
 use super::point::Checkpoint;
+use super::retention::Retention;
+
+/// The writer checks this often that its files still exist, even without writes.
+pub(super) const CHECK_MS: u64 = 20_000;
 
 /// The place of an archive. Its *run* is the newest unbroken sequence of batches.
 pub(super) trait Destination: Send {
-    /// Reads the state of the archive if that is due, and deletes the files that only points before
-    /// `keep_from` need. All other methods but `close` require its success.
+    /// Reads the state of the archive if that is due, and deletes the expired files.
+    /// All other methods but `close` require its success.
     fn prepare(
         &mut self,
         order: &Order,
         local: &mut Local,
-        keep_from: LogTimeMs,
+        retention: &mut Retention,
     ) -> Result<Permits, ArchiveError>;
 
     /// Forgets the state of the archive, which is unknown after an error.
@@ -60,12 +64,16 @@ pub(super) trait Destination: Send {
 pub(super) struct Permits {
     pub log: bool,
     pub bases: bool,
+    /// Whether a run that has a base must wait for its next one.
+    pub defers_base: bool,
     /// Whether `prepare` has more work without a new order.
     pub has_more: bool,
     /// Whether an empty archive has lost or replaces earlier history.
     pub is_late: bool,
     /// Whether history has been lost since the last answer.
     pub has_new_gap: bool,
+    /// Whether an operation has failed that the log does not need.
+    pub has_failed: bool,
 }
 
 /// The newest base of the run, and the work of restoring from it.

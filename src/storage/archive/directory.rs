@@ -1,17 +1,20 @@
 //! One member's directory in the archive, open for writing.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::mem;
 use std::sync::Arc;
 
 use kvorum_core::LogEnd;
-use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs};
+use kvorum_protocol::{Batch, ClusterId, LogIndex};
 
-use super::destination::{Anchor, BaseCopy, Destination, Permits};
+use super::destination::{Anchor, BaseCopy, CHECK_MS, Destination, Permits};
 use super::error::ArchiveError;
 use super::feed::{Order, Progress};
 use super::inventory::{Base, Inventory, sequences};
 use super::local::Local;
-use super::point::{Checkpoint, Span, age};
+use super::point::{Checkpoint, Span};
+use super::retention::Retention;
 use super::segment::{SEGMENT_TMP_NAME, Segment, SegmentWriter, segment_name};
 use crate::disk::Disk;
 use crate::snapshot::{self, Incoming, SnapshotInfo, snapshot_name};
@@ -21,6 +24,8 @@ struct Directory {
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
     files: Inventory,
+    /// The bases of a history that the node's log has diverged from. They are not in `files`.
+    abandoned: Vec<Base>,
     /// The last segment, while batches are appended to it.
     writer: Option<SegmentWriter>,
     /// The start and the end of the newest unbroken run of batches; `None` in an empty directory.
@@ -39,27 +44,54 @@ pub(super) struct OwnDirectory {
     /// `None` at first, and after an error.
     directory: Option<Directory>,
     has_reported_damage: bool,
+    /// The time of the last check for missing files.
+    checked_at_ms: u64,
+    /// Whether a file was missing, until the directory is open again.
+    has_lost_file: bool,
+    /// The error of the last attempt to delete the expired files.
+    retention_failure: Option<Arc<str>>,
 }
 
 impl OwnDirectory {
     pub fn new(open: Opener, cluster: ClusterId, segment_bytes: u64) -> OwnDirectory {
-        OwnDirectory { open, cluster, segment_bytes, directory: None, has_reported_damage: false }
+        OwnDirectory {
+            open,
+            cluster,
+            segment_bytes,
+            directory: None,
+            has_reported_damage: false,
+            checked_at_ms: 0,
+            has_lost_file: false,
+            retention_failure: None,
+        }
     }
 
     fn prepared(&mut self) -> &mut Directory {
         self.directory.as_mut().expect("the destination is prepared")
+    }
+
+    /// Deletes the expired files, and returns whether that has failed. The log continues anyway.
+    fn prune(&mut self, retention: &Retention) -> bool {
+        let is_retry = self.retention_failure.is_some();
+        let error = self.prepared().prune(retention, is_retry).err();
+        if let Some(error) = error.as_ref().filter(|_| !is_retry) {
+            log::warn!("archiving continues, but expired files stay: {error}");
+        }
+        self.retention_failure = error.map(|error| error.to_string().into());
+        self.retention_failure.is_some()
     }
 }
 
 impl Destination for OwnDirectory {
     fn prepare(
         &mut self,
-        _: &Order,
+        order: &Order,
         _: &mut Local,
-        keep_from: LogTimeMs,
+        retention: &mut Retention,
     ) -> Result<Permits, ArchiveError> {
-        if self.directory.is_none() {
-            let directory = Directory::open((self.open)()?, self.cluster, keep_from)?;
+        let is_new = self.directory.is_none();
+        if is_new {
+            let directory = Directory::open((self.open)()?, self.cluster)?;
             let damage = directory.files.unreadable.first();
             if let Some(damage) = damage.filter(|_| !self.has_reported_damage) {
                 log::warn!("{damage}; `kvorum wal ranges` shows what can still be restored");
@@ -67,9 +99,21 @@ impl Destination for OwnDirectory {
             self.has_reported_damage = damage.is_some();
             self.directory = Some(directory);
         }
-        self.prepared().check_exists()?;
-        self.prepared().prune(keep_from)?;
-        Ok(Permits { log: true, bases: true, ..Permits::default() })
+        let is_due = is_new || order.has_passed(CHECK_MS, Some(self.checked_at_ms));
+        if is_due {
+            self.checked_at_ms = order.now_ms;
+        }
+        if !is_new {
+            self.prepared().check_exists(is_due).inspect_err(|_| self.has_lost_file = true)?;
+        }
+        retention.note(self.end());
+        // This comes before any write, which may need the space.
+        let has_failed = (is_due || self.retention_failure.is_none()) && self.prune(retention);
+        if is_new {
+            self.prepared().sync_last_header()?;
+        }
+        let has_new_gap = mem::take(&mut self.has_lost_file) && !self.prepared().has_base();
+        Ok(Permits { log: true, bases: true, has_new_gap, has_failed, ..Permits::default() })
     }
 
     fn close(&mut self) {
@@ -88,6 +132,7 @@ impl Destination for OwnDirectory {
     fn describe(&self, progress: &mut Progress) {
         let Some(directory) = &self.directory else { return };
         progress.bytes = directory.bytes();
+        progress.retention_failure.clone_from(&self.retention_failure);
         if let Some(end) = self.end().filter(|_| directory.has_base()) {
             progress.restorable = end;
         }
@@ -97,6 +142,7 @@ impl Destination for OwnDirectory {
         let directory = self.prepared();
         directory.writer = None;
         directory.run = Some((start, start));
+        directory.abandon(start, |_| true);
     }
 
     fn append(
@@ -145,22 +191,22 @@ impl BaseCopy for (Incoming, ClusterId) {
 }
 
 impl Directory {
-    /// Removes the leftovers of a crash, applies the retention period, and makes the rest durable.
-    fn open(
-        disk: Arc<dyn Disk>,
-        cluster: ClusterId,
-        keep_from: LogTimeMs,
-    ) -> Result<Directory, ArchiveError> {
+    /// Removes the leftovers of a crash, and finds the newest run.
+    fn open(disk: Arc<dyn Disk>, cluster: ClusterId) -> Result<Directory, ArchiveError> {
         remove(&*disk, SEGMENT_TMP_NAME)?;
         snapshot::remove_temporary_files(&*disk)?;
         let mut files = Inventory::read(&*disk)?;
         files.segments.retain(|segment| segment.cluster == cluster);
         files.bases.retain(|base| base.cluster == cluster);
-        let mut directory = Directory { disk, cluster, files, writer: None, run: None };
-        // This comes before any write, which may need the space.
-        directory.prune(keep_from)?;
-        let Directory { disk, files, .. } = &directory;
-        let mut spans = files.segments.iter().rev().map(|segment| segment.span);
+        let spans = Vec::from_iter(files.segments.iter().map(|segment| segment.span));
+        let mut directory =
+            Directory { disk, cluster, files, abandoned: Vec::new(), writer: None, run: None };
+        for [earlier, later] in spans.array_windows() {
+            if later.start != earlier.end && later.start.index <= earlier.end.index {
+                directory.abandon(later.start, |base| base.end.time <= earlier.end.time);
+            }
+        }
+        let mut spans = spans.into_iter().rev();
         let run = spans.next().map(|last| {
             let earlier = |start, span: Span| match span.end == start {
                 true => Ok(span.start),
@@ -169,24 +215,34 @@ impl Directory {
             let (Ok(start) | Err(start)) = spans.try_fold(last.start, earlier);
             (start, last.end)
         });
-        if let Some(last) = files.segments.last() {
-            // After a crash or a failed sync, this header may be only in the page cache.
-            let name = segment_name(last.sequence);
-            let written = disk.open(&name).and_then(|file| last.write_header(&*file));
-            written.map_err(ArchiveError::io("write", &**disk, &name))?;
-        }
-        directory.run = run.or(files.bases.last().map(|base| (base.end, base.end)));
+        directory.run = run.or(directory.files.bases.last().map(|base| (base.end, base.end)));
         Ok(directory)
+    }
+
+    /// Sets aside the bases of the earlier history, whose indexes a run from `start` uses again.
+    fn abandon(&mut self, start: LogEnd, is_earlier: impl Fn(&Base) -> bool) {
+        let conflicts = |base: &mut Base| {
+            base.end.index >= start.index && base.end != start && is_earlier(base)
+        };
+        self.abandoned.extend(self.files.bases.extract_if(.., conflicts));
+    }
+
+    /// After a crash or a failed sync, the last header may be only in the page cache.
+    fn sync_last_header(&self) -> Result<(), ArchiveError> {
+        let Some(last) = self.files.segments.last() else { return Ok(()) };
+        let name = segment_name(last.sequence);
+        let written = self.disk.open(&name).and_then(|file| last.write_header(&*file));
+        written.map_err(ArchiveError::io("write", &*self.disk, &name))
     }
 
     /// Returns the total size of the bases and the batches.
     fn bytes(&self) -> u64 {
-        let bases = self.files.bases.iter().map(|base| base.info.bytes);
+        let bases = self.files.bases.iter().chain(&self.abandoned).map(|base| base.info.bytes);
         bases.chain(self.files.segments.iter().map(|segment| segment.bytes)).sum()
     }
 
     /// Durably appends batches that follow the run, at least one. Starts a new segment if the last
-    /// one has reached `segment_bytes`.
+    /// one has reached `segment_bytes`, or if the log time goes back.
     fn append(
         &mut self,
         batches: &[Batch],
@@ -195,7 +251,9 @@ impl Directory {
     ) -> Result<(), ArchiveError> {
         let (_, end) = self.run.as_mut().expect("the batches follow its end");
         let (disk, files) = (&*self.disk, &mut self.files);
-        let writer = match self.writer.take().filter(|open| open.segment.bytes < segment_bytes) {
+        let goes_back = batches[0].header().log_time < end.time;
+        let fits = |open: &SegmentWriter| open.segment.bytes < segment_bytes && !goes_back;
+        let writer = match self.writer.take().filter(fits) {
             Some(mut writer) => {
                 writer.append(disk, batches, checkpoint)?;
                 files.segments.pop();
@@ -219,29 +277,41 @@ impl Directory {
         Ok(())
     }
 
-    /// Fails if the open segment was removed.
-    fn check_exists(&self) -> Result<(), ArchiveError> {
-        self.writer.iter().try_for_each(|writer| writer.check_exists(&*self.disk))
+    /// Fails if the open segment was removed, or, with `is_thorough`, any file. Opening the
+    /// directory again then continues from the files that are left.
+    fn check_exists(&self, is_thorough: bool) -> Result<(), ArchiveError> {
+        let (disk, Inventory { bases, segments, .. }) = (&*self.disk, &self.files);
+        if is_thorough {
+            let names =
+                BTreeSet::from_iter(disk.list().map_err(ArchiveError::io("list", disk, ""))?);
+            let bases = bases.iter().map(|base| snapshot_name(base.info.index));
+            let mut known = bases.chain(segments.iter().map(|it| segment_name(it.sequence)));
+            if let Some(name) = known.find(|name| !names.contains(name)) {
+                return Err(ArchiveError::io("find", disk, &name)(ErrorKind::NotFound.into()));
+            }
+        }
+        self.writer.iter().try_for_each(|writer| writer.check_exists(disk))
     }
 
     /// Records a durable base. Closes the segment, so that it can expire with the previous base.
     fn add_base(&mut self, base: Base) {
         self.files.bases.retain(|other| other.info.index != base.info.index);
+        self.abandoned.retain(|other| other.info.index != base.info.index);
         self.files.bases.push(base);
-        self.files.bases.sort_by_key(|base| age(&base.end));
+        self.files.bases.sort_by_key(|base| base.end.index);
         self.writer = None;
     }
 
     /// Whether a snapshot that ends at `end` would be a newer base for the current run.
     fn is_newer_base(&self, end: &LogEnd) -> bool {
-        self.run.is_some_and(|(start, _)| age(end) >= age(&start))
-            && self.files.bases.last().is_none_or(|base| age(end) > age(&base.end))
+        self.run.is_some_and(|(start, _)| end.index >= start.index)
+            && self.files.bases.last().is_none_or(|base| end.index > base.end.index)
     }
 
     /// Whether the end of the current run can be restored. A base can be ahead of the log.
     fn has_base(&self) -> bool {
         self.run.is_some_and(|(start, end)| {
-            let is_within = |base: &Base| (age(&start)..=age(&end)).contains(&age(&base.end));
+            let is_within = |base: &Base| (start.index..=end.index).contains(&base.end.index);
             start.index == LogIndex(0) || self.files.bases.iter().any(is_within)
         })
     }
@@ -250,7 +320,7 @@ impl Directory {
     fn anchor(&self) -> Option<Anchor> {
         let (start, run_end) = self.run?;
         let (end, base_bytes) = match self.files.bases.last() {
-            Some(base) if age(&base.end) >= age(&start) => (base.end, base.info.bytes),
+            Some(base) if base.end.index >= start.index => (base.end, base.info.bytes),
             // A run from the first entry starts with the empty state, and is as old as that entry.
             _ if start.index == LogIndex(0) => {
                 let first = self.files.segments.first();
@@ -264,30 +334,30 @@ impl Directory {
         Some(Anchor { end, base_bytes, log_bytes: after.map(|segment| segment.bytes).sum() })
     }
 
-    /// Removes the files that only points before `keep_from` need: those older than the newest base
-    /// that is not after `keep_from`.
-    fn prune(&mut self, keep_from: LogTimeMs) -> Result<(), ArchiveError> {
+    /// Removes the files before the newest expired base. A retry also finds those that are left.
+    fn prune(&mut self, retention: &Retention, is_retry: bool) -> Result<(), ArchiveError> {
         let (disk, Inventory { bases, segments, last_sequence, .. }) =
             (&*self.disk, &mut self.files);
-        let Some(kept) = bases.iter().rposition(|base| base.end.time <= keep_from) else {
+        let Some(kept) = bases.iter().rposition(|base| retention.has_expired(&base.end)) else {
             return Ok(());
         };
+        let oldest = bases[kept].end.index;
         let closed = &segments[..segments.len() - usize::from(self.writer.is_some())];
-        let is_covered = |segment: &&Segment| age(&segment.span.end) <= age(&bases[kept].end);
-        let covered = closed.iter().take_while(is_covered).count();
-        if (kept, covered) == (0, 0) {
+        // The segments before this one are older, even those of an abandoned history.
+        let covered =
+            closed.iter().rposition(|it| it.span.end.index <= oldest).map_or(0, |at| at + 1);
+        if (kept, covered) == (0, 0) && !is_retry {
             return Ok(());
         }
+        let highest = segments.drain(..covered).map(|it| it.span.end.index).max();
+        let mut expired = Vec::from_iter(bases.drain(..kept));
+        expired.extend(self.abandoned.extract_if(.., |base| Some(base.end.index) <= highest));
         // Go by the names, so that unreadable files expire too.
-        let (oldest, bases_kept) = (bases[kept].end.index, bases.split_off(kept));
-        let expired = std::mem::replace(bases, bases_kept);
         for info in snapshot::list(disk)? {
-            let is_among = |bases: &[Base]| bases.iter().any(|base| base.info.index == info.index);
-            if is_among(&expired) || info.index < oldest && !is_among(bases) {
+            if info.index < oldest || expired.iter().any(|base| base.info.index == info.index) {
                 snapshot::remove(disk, &info)?;
             }
         }
-        segments.drain(..covered);
         let first_kept = segments.first().map_or(*last_sequence + 1, |first| first.sequence);
         for sequence in sequences(disk)?.into_iter().take_while(|sequence| *sequence < first_kept) {
             remove(disk, &segment_name(sequence))?;

@@ -145,7 +145,7 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Ambiguous { point, candidates } => write!(
                 f,
                 "cannot restore to {point}: several histories contain it: {}; choose one with \
-                 --cluster, or give only its directories",
+                 --cluster, or give only its directories, or its last time as --to-time",
                 Ranges(candidates)
             ),
             ArchiveError::Interrupted { point, cause, intact } => write!(

@@ -7,6 +7,7 @@ use kvorum_protocol::{LogIndex, Term};
 
 use super::error::ArchiveError;
 use super::point::Checkpoint;
+use super::retention::Mark;
 
 /// The state of the node's log at one moment.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +28,10 @@ pub struct Order {
     pub role: Role,
     /// Whether the node stops after this order.
     pub is_final: bool,
-    /// The time in milliseconds since 1970.
+    /// The monotonic clock in milliseconds. It times all pauses.
     pub now_ms: u64,
+    /// The time in milliseconds since 1970, which may be wrong.
+    pub wall_ms: u64,
 }
 
 /// A member's part in an archive that its group shares.
@@ -55,16 +58,19 @@ impl Order {
         Some(Checkpoint { index: self.committed.index, state_hash: self.state_hash? })
     }
 
-    /// Whether this time has passed since `start`. The clock may have jumped in either direction.
+    /// Whether this time has passed since `start`.
     pub(super) fn has_passed(&self, ms: u64, start: Option<u64>) -> bool {
-        start.is_none_or(|start| self.now_ms.abs_diff(start) >= ms)
+        start.is_none_or(|start| self.now_ms.saturating_sub(start) >= ms)
     }
 
     /// Whether the node's log conflicts with an archive that ends at `end`. A node that runs
     /// without fsync, or on a disk that was rolled back, can lose committed entries and reuse
     /// their indexes.
     pub(super) fn has_diverged_from(&self, end: &LogEnd) -> bool {
-        self.committed.index <= end.index && self.committed.time > end.time
+        let own = &self.committed;
+        // Log time can go back, so a later time counts only if the node lacks the entry.
+        let is_later = own.term > end.term || self.durable < end.index && own.time > end.time;
+        own.index == end.index && own != end || own.index < end.index && is_later
     }
 }
 
@@ -79,7 +85,7 @@ pub struct Progress {
     pub wants_snapshot_after: Option<LogIndex>,
     /// The error of the last attempt to copy the log or a base.
     pub failure: Option<Arc<str>>,
-    /// The error of the last attempt to delete the expired objects of a bucket.
+    /// The error of the last attempt to delete the expired files.
     pub retention_failure: Option<Arc<str>>,
     /// Failed attempts since the process started.
     pub failures: u64,
@@ -87,10 +93,12 @@ pub struct Progress {
     pub gaps: u64,
     /// The size of this node's files, or of the objects of the group that it leads.
     pub bytes: u64,
-    /// The time at which a follower has seen `restorable` in the bucket.
+    /// The monotonic time at which a follower has seen `restorable` in the bucket.
     pub seen_at_ms: Option<u64>,
     /// The ID of the group's timeline in a bucket, which the node should remember.
     pub timeline: Option<u64>,
+    /// The ages of the archive's files, which the node should remember.
+    pub marks: Arc<[Mark]>,
 }
 
 /// The directory that is at the archive's path.

@@ -4,7 +4,6 @@ use kvorum_core::LogEnd;
 use kvorum_protocol::{ClusterId, NodeId};
 
 use super::error::ArchiveError;
-use super::point::age;
 use super::segment::{Segment, segment_sequence};
 use crate::disk::Disk;
 use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo, snapshot_name};
@@ -52,7 +51,7 @@ impl Base {
 /// The files of a directory.
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// The bases, oldest first.
+    /// The bases, in the order of their indexes.
     pub bases: Vec<Base>,
     /// The segments, in the order in which they were written.
     pub segments: Vec<Segment>,
@@ -78,7 +77,7 @@ impl Inventory {
                 Err(error) => inventory.unreadable.push(error.into()),
             }
         }
-        inventory.bases.sort_by_key(|base| age(&base.end));
+        inventory.bases.sort_by_key(|base| base.end.index);
         Ok(inventory)
     }
 }

@@ -30,6 +30,7 @@ impl Local {
     }
 
     /// Reads the committed batches after the index of `end`: about `bytes_max`, and at least one.
+    /// They fit in one segment, because they end where the log time goes back.
     pub fn fetch(
         &mut self,
         end: &LogEnd,
@@ -43,7 +44,11 @@ impl Local {
             bytes_max,
             terms: order.terms.clone(),
         };
-        self.fetcher.fetch(&fetch)
+        let mut batches = self.fetcher.fetch(&fetch)?;
+        let goes_back = |[a, b]: &[Batch; 2]| b.header().log_time < a.header().log_time;
+        batches
+            .truncate(batches.array_windows().position(goes_back).map_or(usize::MAX, |at| at + 1));
+        Ok(batches)
     }
 
     /// Returns the node's newest snapshot, unless it is damaged or has just been replaced.

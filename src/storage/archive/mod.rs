@@ -11,6 +11,7 @@
 //! - The archive holds only committed entries.
 //! - After any crash, the archive holds every entry that [`Progress`] has reported, unless the
 //!   retention period has passed.
+//! - No single wrong clock makes a file expire early.
 //! - A rebuilt state results from one base and an unbroken checksum chain of batches. A gap or a
 //!   damaged file in between is an error, unless another member has a copy.
 
@@ -27,6 +28,7 @@ mod part;
 mod point;
 mod range;
 mod rebuild;
+mod retention;
 mod segment;
 
 pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver};
@@ -39,3 +41,4 @@ pub use inventory::{directory_name, owner_of_directory};
 pub use point::{Coverage, Point, Rfc3339, Timeline};
 pub use range::Range;
 pub use rebuild::Rebuilt;
+pub use retention::Mark;

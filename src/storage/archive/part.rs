@@ -19,6 +19,14 @@ use crate::wal;
 const PREFETCH_OBJECTS: usize = 16;
 const PREFETCH_BYTES: u64 = 64 << 20;
 
+/// The directory of a file. It has the files of one store, and possibly of a copy of that store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The address of its `Disk`.
+    Directory(usize),
+    Timeline(Timeline),
+}
+
 /// The place of a base.
 #[derive(Clone)]
 pub(super) enum BaseFile {
@@ -34,6 +42,13 @@ impl BaseFile {
         }
     }
 
+    pub fn source(&self) -> Source {
+        match self {
+            BaseFile::Local(disk) => Source::Directory(Arc::as_ptr(disk).addr()),
+            BaseFile::Remote(object) => Source::Timeline(object.timeline()),
+        }
+    }
+
     /// Returns a disk that has the base. Unless it is read in order, it has to be downloaded first.
     pub fn open(&self, is_read_in_order: bool) -> Result<Arc<dyn Disk>, ArchiveError> {
         Ok(match self {
@@ -45,12 +60,14 @@ impl BaseFile {
 }
 
 /// Consecutive committed batches in one place.
+#[derive(Clone)]
 pub(super) struct Part {
     pub cluster: ClusterId,
     pub span: Span,
     pub place: Place,
 }
 
+#[derive(Clone)]
 pub(super) enum Place {
     /// The write-ahead log of a data directory.
     Log(Arc<dyn Disk>),
@@ -61,6 +78,15 @@ pub(super) enum Place {
 impl Part {
     pub fn timeline(&self) -> Option<Timeline> {
         self.remote().map(Remote::timeline)
+    }
+
+    pub fn source(&self) -> Source {
+        match &self.place {
+            Place::Log(disk) | Place::Segment(disk, _) => {
+                Source::Directory(Arc::as_ptr(disk).addr())
+            }
+            Place::Remote(object) => Source::Timeline(object.timeline()),
+        }
     }
 
     fn remote(&self) -> Option<&Remote> {

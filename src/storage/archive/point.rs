@@ -109,7 +109,7 @@ pub struct Checkpoint {
     pub state_hash: u64,
 }
 
-/// Consecutive batches, at least one.
+/// Consecutive batches, at least one. Within one segment, their log times never go back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     /// The end of the log before the first batch.
@@ -127,6 +127,13 @@ impl Span {
         Span { start, first_time: batch.log_time, end: LogEnd::of(batch) }
     }
 
+    /// Whether the position can be that of one of the batches, by its index, term and time.
+    pub fn brackets(&self, at: &LogEnd) -> bool {
+        (self.start.index.next()..=self.end.index).contains(&at.index)
+            && (self.start.term..=self.end.term).contains(&at.term)
+            && (self.first_time..=self.end.time).contains(&at.time)
+    }
+
     /// Adds the next batch.
     pub fn extend(&mut self, batch: &BatchHeader) {
         self.end = LogEnd::of(batch);
@@ -138,13 +145,5 @@ impl Span {
 
 /// Whether `batch` is the next batch of the log that ends at `end`.
 pub(super) fn continues(end: &LogEnd, batch: &BatchHeader) -> bool {
-    (batch.first_index, batch.prev_crc) == (end.index.next(), end.crc)
-        && batch.term >= end.term
-        && batch.log_time >= end.time
-}
-
-/// Orders positions from old to new. Time comes first, because a node that has lost the end of its
-/// log uses indexes again.
-pub(super) fn age(end: &LogEnd) -> (LogTimeMs, LogIndex) {
-    (end.time, end.index)
+    (batch.first_index, batch.prev_crc) == (end.index.next(), end.crc) && batch.term >= end.term
 }

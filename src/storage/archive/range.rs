@@ -7,7 +7,7 @@ use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs};
 
 use super::error::ArchiveError;
 use super::inventory::Base;
-use super::part::{BaseFile, Part, Prefetch};
+use super::part::{BaseFile, Part, Prefetch, Source};
 use super::point::{Coverage, Point, Span, Timeline, continues};
 use super::segment::Visit;
 
@@ -17,6 +17,8 @@ pub struct Range {
     pub cluster: ClusterId,
     /// The timeline, if some of the history is in a bucket.
     timeline: Option<Timeline>,
+    /// The directories of its files.
+    sources: Vec<Source>,
     /// For a base without any batches, `start` and `end` are equal.
     pub(super) span: Span,
     /// Sorted by their starts. They may overlap.
@@ -28,77 +30,137 @@ pub struct Range {
 impl Range {
     /// Joins parts and bases into ranges, oldest first.
     ///
-    /// A cluster that is created again with the same members has the same ID, and uses the same
-    /// indexes. Its log times tell the two histories apart, and reading checks the checksum chain.
-    pub(super) fn join(mut parts: Vec<Part>, mut bases: Vec<(BaseFile, Base)>) -> Vec<Range> {
+    /// A cluster that is created again with the same members has the same ID, and so has a copy of
+    /// a store. Only the checksum chain tells their histories apart.
+    pub(super) fn join(parts: Vec<Part>, mut bases: Vec<(BaseFile, Base)>) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
-        // The initial member list alone has no time, and is no history.
-        parts.retain(|part| part.span.first_time > LogTimeMs(0));
-        parts.sort_by_key(|part| part.span.start.index);
-        for part in parts {
-            let (cluster, timeline, span) = (part.cluster, part.timeline(), part.span);
-            match ranges
-                .iter_mut()
-                .find(|range| range.is_of(cluster, timeline) && range.meets(&span))
-            {
-                Some(range) => {
-                    range.timeline = range.timeline.or(timeline);
-                    if span.end.index > range.span.end.index {
-                        range.span.end = span.end;
-                    }
-                    range.parts.push(part);
+        for mut chain in Range::chains(parts) {
+            if let Some(range) = ranges.iter_mut().find(|range| range.agrees_with(&chain)) {
+                range.merge(chain);
+            } else {
+                if let Some(trunk) = ranges.iter().find(|range| range.has_branch(&chain)) {
+                    chain.inherit(trunk);
                 }
-                None => ranges.push(Range {
-                    cluster,
-                    timeline,
-                    span,
-                    parts: vec![part],
-                    bases: Vec::new(),
-                }),
+                ranges.push(chain);
             }
         }
         bases.sort_by_key(|(_, base)| base.end.index);
         for (file, base) in bases {
-            let (cluster, timeline) = (base.cluster, file.timeline());
-            let contains = |range: &Range| range.is_of(cluster, timeline) && range.contains(&base);
-            if !ranges.iter().any(contains) {
-                let span = Span { start: base.end, first_time: base.end.time, end: base.end };
-                ranges.push(Range {
-                    cluster,
-                    timeline,
-                    span,
-                    parts: Vec::new(),
-                    bases: Vec::new(),
-                });
+            let (cluster, timeline, at) = (base.cluster, file.timeline(), base.end);
+            let fits = |range: &&mut Range| {
+                range.is_of(cluster, timeline)
+                    && (range.has_boundary(&at) || range.part_around(&at).is_some())
+            };
+            let mut owners = Vec::from_iter(ranges.iter_mut().filter(fits));
+            if !matches!(&owners[..], [only] if only.sources.contains(&file.source())) {
+                owners.retain(|range| range.has(&at).unwrap_or(true));
             }
-            for range in ranges.iter_mut().filter(|range| contains(range)) {
-                range.bases.push((file.clone(), base.clone()));
+            owners.iter_mut().for_each(|range| range.bases.push((file.clone(), base.clone())));
+            if owners.is_empty() {
+                let span = Span { start: at, first_time: at.time, end: at };
+                let (sources, bases) = (vec![file.source()], vec![(file, base)]);
+                ranges.push(Range { cluster, timeline, sources, span, parts: Vec::new(), bases });
             }
         }
         ranges.sort_by_key(|range| (range.span.first_time, range.span.start.index));
         ranges
     }
 
-    /// Two timelines may overlap in indexes and times, and still differ.
+    /// Links the parts of each directory whose ends meet. Returns them in the order of their starts.
+    fn chains(mut parts: Vec<Part>) -> Vec<Range> {
+        let mut chains: Vec<Range> = Vec::new();
+        // The initial member list alone has no time, and is no history.
+        parts.retain(|part| part.span.first_time > LogTimeMs(0));
+        parts.sort_by_key(|part| part.span.start.index);
+        for part in parts {
+            let (cluster, timeline, span) = (part.cluster, part.timeline(), part.span);
+            let key = (cluster, part.source(), span.start);
+            match chains.iter_mut().rfind(|it| (it.cluster, it.sources[0], it.span.end) == key) {
+                Some(chain) => {
+                    chain.span.end = span.end;
+                    chain.parts.push(part);
+                }
+                None => {
+                    let (sources, parts) = (vec![part.source()], vec![part]);
+                    chains.push(Range {
+                        cluster,
+                        timeline,
+                        sources,
+                        span,
+                        parts,
+                        bases: Vec::new(),
+                    });
+                }
+            }
+        }
+        chains
+    }
+
+    /// Two timelines stay apart even while they are equal, because each has its own writer.
     fn is_of(&self, cluster: ClusterId, timeline: Option<Timeline>) -> bool {
         self.cluster == cluster
             && self.timeline.zip(timeline).is_none_or(|(own, other)| own == other)
     }
 
-    /// Whether batches that do not start before this range continue or overlap it.
-    fn meets(&self, other: &Span) -> bool {
-        let own = &self.span;
-        other.start == own.end
-            || other.start.index < own.end.index
-                && other.first_time <= own.end.time
-                && own.first_time <= other.end.time
+    /// Whether a chain that does not start before this range belongs to its history. The checksum
+    /// at the earlier end covers all that they share. If that is damaged, reading checks the rest.
+    fn agrees_with(&self, chain: &Range) -> bool {
+        let is_longer = chain.span.end.index > self.span.end.index;
+        let (longer, end) = if is_longer { (chain, self.span.end) } else { (self, chain.span.end) };
+        self.is_of(chain.cluster, chain.timeline) && longer.has(&end).unwrap_or(true)
     }
 
-    fn contains(&self, base: &Base) -> bool {
-        let (Span { start, first_time, end }, at) = (self.span, base.end);
-        let is_within = (start.index.next()..=end.index).contains(&at.index)
-            && (first_time..=end.time).contains(&at.time);
-        at == start || is_within
+    fn merge(&mut self, mut chain: Range) {
+        self.timeline = self.timeline.or(chain.timeline);
+        if chain.span.end.index > self.span.end.index {
+            self.span.end = chain.span.end;
+        }
+        self.sources.append(&mut chain.sources);
+        self.parts.append(&mut chain.parts);
+        self.parts.sort_by_key(|part| part.span.start.index);
+    }
+
+    /// Whether a chain of another history starts within this range, in the same directory.
+    fn has_branch(&self, chain: &Range) -> bool {
+        self.shares_source_with(chain) && self.has_boundary(&chain.span.start)
+    }
+
+    /// Adds the parts that precede a branch.
+    fn inherit(&mut self, trunk: &Range) {
+        let mut shared = Vec::new();
+        for part in trunk.parts.iter().rev() {
+            if part.span.end == self.span.start {
+                self.span = Span { end: self.span.end, ..part.span };
+                shared.push(part.clone());
+            }
+        }
+        self.parts.splice(..0, shared.into_iter().rev());
+    }
+
+    fn shares_source_with(&self, other: &Range) -> bool {
+        self.cluster == other.cluster && self.sources.iter().any(|it| other.sources.contains(it))
+    }
+
+    fn has_boundary(&self, at: &LogEnd) -> bool {
+        self.span.start == *at || self.parts.iter().any(|part| part.span.end == *at)
+    }
+
+    fn part_around(&self, at: &LogEnd) -> Option<&Part> {
+        self.parts.iter().find(|part| part.span.brackets(at))
+    }
+
+    /// Whether this history has the position. Reads at most the part around it.
+    fn has(&self, at: &LogEnd) -> Result<bool, ArchiveError> {
+        let mut is_found = self.has_boundary(at);
+        if let Some(part) = self.part_around(at).filter(|_| !is_found) {
+            let until = Some(Point::Version(at.index));
+            self.read(part.span.start, until, &mut Vec::new(), &mut |batch, _| {
+                is_found = LogEnd::of(batch.header()) == *at;
+                let is_before = batch.header().last_index() < at.index;
+                if is_before { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        Ok(is_found)
     }
 
     /// Whether the range starts with the cluster's first entry, and so needs no base.
@@ -113,6 +175,9 @@ impl Range {
             true => (LogIndex(1), self.span.first_time),
             false => self.bases.first().map(|(_, base)| (base.end.index, base.end.time))?,
         };
+        // The first base may be from a moment at which the clock was ahead.
+        let later = self.parts.iter().filter(|part| part.span.start.index >= first.0);
+        let first = (first.0, later.map(|part| part.span.first_time).fold(first.1, Ord::min));
         let last = self.end();
         Some(Coverage { cluster: self.cluster, timeline: self.timeline, first, last })
     }
@@ -123,35 +188,75 @@ impl Range {
         self.timeline
     }
 
-    /// Returns the position before its first batch, and the time of that batch.
-    #[must_use]
-    pub fn start(&self) -> (LogIndex, LogTimeMs) {
-        (self.span.start.index, self.span.first_time)
-    }
-
     /// Returns its last version and time, even if it has no base.
     #[must_use]
     pub fn end(&self) -> (LogIndex, LogTimeMs) {
         (self.span.end.index, self.span.end.time)
     }
 
-    /// Whether this history has the last batch of another range, and therefore all its writes.
+    /// Whether this range continues an earlier one of its store, after a gap.
     #[must_use]
-    pub fn includes_end_of(&self, other: &Range) -> bool {
-        let (end, mut is_found) = (other.span.end, false);
-        let mut compare = |batch: &Batch| {
-            is_found = LogEnd::of(batch.header()) == end;
-            let is_before = batch.header().last_index() < end.index;
-            if is_before { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        };
+    pub fn succeeds(&self, earlier: &Range) -> bool {
+        let (own, end) = (&self.span, earlier.span.end);
+        let is_later = self.is_of(earlier.cluster, earlier.timeline) && end.time <= own.first_time;
+        end.index < own.start.index && (self.shares_source_with(earlier) || is_later)
+    }
+
+    /// Whether the other range is only the beginning of this history, which a leader has left in a
+    /// timeline when it was deposed. With a base, it is a store that has stayed behind its copy.
+    #[must_use]
+    pub fn supersedes(&self, other: &Range) -> bool {
         self.cluster == other.cluster
-            && (self.span.start.index..=self.span.end.index).contains(&end.index)
-            && self.read_since(end.time, Some(Point::Version(end.index)), &mut compare).is_ok()
-            && is_found
+            && other.bases.is_empty()
+            && self.has(&other.span.end).unwrap_or(false)
+    }
+
+    /// Whether the other range is a second history of this cluster from the same period.
+    pub(super) fn competes_with(&self, other: &Range) -> bool {
+        let reaches =
+            |a: &Span, b: &Span| a.end.index >= b.start.index && a.end.time >= b.first_time;
+        self.cluster == other.cluster
+            && !other.bases.is_empty()
+            && reaches(&self.span, &other.span)
+            && reaches(&other.span, &self.span)
+    }
+
+    /// Returns the largest step back of the log time, which follows the correction of a clock.
+    fn step_back_ms(&self) -> u64 {
+        let step = |part: &Part| part.span.start.time.0.saturating_sub(part.span.first_time.0);
+        self.parts.iter().map(step).max().unwrap_or(0)
+    }
+
+    /// Turns a time into a version if the log time goes back, and so can pass that time repeatedly.
+    /// Chooses the last passage, because the clock was right by then. A passage that can be the
+    /// clock's jump itself is the last resort.
+    pub(super) fn resolve(&self, point: Point, first: LogIndex) -> Result<Point, ArchiveError> {
+        let (Point::Time(time), step_ms @ 1..) = (point, self.step_back_ms()) else {
+            return Ok(point);
+        };
+        // Whether the passage is no jump, and the index before it.
+        let mut best = (self.span.end.time == time).then_some((true, self.span.end.index));
+        for span in self.parts.iter().map(|part| part.span) {
+            if !(span.start.time.min(span.first_time)..span.end.time).contains(&time) {
+                continue;
+            }
+            let (mut end, until) = (span.start, Some(Point::Version(span.end.index)));
+            self.read(span.start, until, &mut Vec::new(), &mut |batch, _| {
+                let next = LogEnd::of(batch.header());
+                if (end.time..next.time).contains(&time) {
+                    let passage = (next.time.0 - end.time.0 < step_ms, end.index);
+                    best = best.max((end.index >= first).then_some(passage));
+                }
+                end = next;
+                let is_before = end.index < span.end.index;
+                if is_before { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        Ok(Point::Version(best.map_or(first, |(_, index)| index)))
     }
 
     /// Passes the batches to `visit` in order, until it breaks. May omit those before `since`, and
-    /// `visit` is expected to break after `until`.
+    /// those after `until`.
     ///
     /// # Errors
     /// A file is damaged, and no other file has its batches.
@@ -161,6 +266,7 @@ impl Range {
         until: Option<Point>,
         visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
     ) -> Result<(), ArchiveError> {
+        let until = until.filter(|_| self.step_back_ms() == 0);
         let starts = self.parts.iter().map(|part| part.span.start);
         let start = starts.take_while(|start| start.time < since).last();
         self.read(start.unwrap_or(self.span.start), until, &mut Vec::new(), &mut |it, _| visit(it))

@@ -55,6 +55,8 @@ impl Range {
                 _ => ArchiveError::Interrupted { point, cause: Box::new(cause), intact },
             }
         };
+        let resolved = self.resolve(point, coverage.first.0);
+        let point = resolved.map_err(|cause| interrupted(cause, LogEnd::default()))?;
         let mut avoided = Vec::new();
         let Some((mut end, mut recovery)) =
             self.load(point, secret, threads, tiering, &mut avoided)

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::*;
-use crate::support::bucket::web::response;
+use crate::support::bucket::web::{Request, response};
 use crate::support::bucket::{Fault, SECRET_KEY};
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
@@ -13,6 +13,22 @@ use crate::support::until;
 
 fn ranges(bucket: &Bucket) -> String {
     succeeds(&mut bucket.command(&format!("wal ranges {ARCHIVE}")))
+}
+
+/// Makes the leader check its objects every four seconds.
+const OFTEN: &str = "--archive-retention=16s";
+
+fn is_survey(request: &Request) -> bool {
+    request.query.contains_key("start-after")
+}
+
+/// Waits until a dry run finds this many keys.
+fn await_keys(bucket: &Bucket, count: usize) {
+    poll(Duration::from_millis(200), "the keys can be restored", || {
+        let output = bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
+        let has_keys = String::from_utf8_lossy(&output.stdout).contains(&format!(" keys={count} "));
+        (output.status.success() && has_keys).then_some(())
+    });
 }
 
 mod long {
@@ -47,18 +63,149 @@ mod long {
     }
 
     #[test]
-    fn an_idle_group_makes_no_request() {
+    fn an_idle_group_makes_one_listing_per_check() {
         let bucket = Bucket::in_memory();
         let cluster = start(&bucket, 3, &[]);
         run(&cluster, "SET key 1");
         let commit = cluster.node(cluster.leader()).status_number("commit");
         (1..=3)
             .for_each(|id| cluster.node(id).wait_for_status("archived", |index| index >= commit));
-        bucket.take_requests();
-        // Meanwhile a busy node shows that many intervals have passed.
-        let other = Bucket::in_memory();
-        write_until(&start(&other, 1, &[]), "it has uploaded", || other.keys("log-").len() >= 7);
-        assert_eq!(Vec::from_iter(bucket.take_requests().into_iter().map(|it| it.head)), [""; 0]);
+        until("the first survey", || bucket.take_requests().into_iter().find(is_survey));
+        let requests =
+            until("the next", || Some(bucket.take_requests()).filter(|it| !it.is_empty()));
+        assert!(matches!(&requests[..], [only] if is_survey(only)), "{}", requests[0].head);
+    }
+
+    #[test]
+    fn an_idle_leader_uploads_again_what_has_been_deleted() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[OFTEN]);
+        for (keys, kind) in (1..).zip(["log-", "snapshot-", ""]) {
+            run(&cluster, &format!("SET {keys} 1"));
+            await_archive(&cluster);
+            bucket.with_objects(|objects| objects.retain(|key, _| !key.contains(kind)));
+            until("it has a base", || bucket.keys("snapshot-").pop());
+            await_keys(&bucket, keys);
+        }
+    }
+
+    #[test]
+    fn a_lost_segment_is_uploaded_again_or_replaced_by_a_snapshot() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        for key in 1..=4 {
+            run(&cluster, &format!("SET {key} 1"));
+            await_archive(&cluster);
+        }
+        let lose = || {
+            let key = bucket.keys("log-").remove(1);
+            bucket.with_objects(|objects| objects.remove(&key));
+            key
+        };
+        lose();
+        await_keys(&bucket, 4);
+        assert_eq!(ranges(&bucket).lines().count(), 1, "every point is back");
+        assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
+
+        let lost = lose();
+        bucket.set_faults(move |it| it.path.ends_with(&lost).then_some(Fault::Error(400, "Bad")));
+        await_keys(&bucket, 4);
+        assert_eq!(ranges(&bucket).lines().count(), 2);
+        cluster.node(1).wait_for_status("archive_gaps", |gaps| gaps == 1);
+    }
+
+    #[test]
+    fn objects_that_keep_vanishing_are_a_failure() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[OFTEN]);
+        await_archive(&cluster);
+        let await_state =
+            |word| until(word, || (cluster.node(1).status("archive") == word).then_some(()));
+        let empty = response(200, "", "<ListBucketResult></ListBucketResult>");
+        bucket.set_faults(move |it| (it.method == "GET").then(|| Fault::Reply(empty.clone())));
+        await_state("failing");
+        bucket.heal();
+        await_state("ok");
+    }
+
+    #[test]
+    fn a_listing_that_hangs_or_fails_does_not_delay_the_log() {
+        let bucket = Bucket::in_memory();
+        let mut cluster = start(&bucket, 1, &[]);
+        run(&cluster, "SET first 1");
+        await_archive(&cluster);
+        for fault in [Fault::Delay(Duration::from_secs(3600)), Fault::Error(500, "InternalError")] {
+            cluster.kill(1);
+            bucket.set_faults(move |it| is_survey(it).then(|| fault.clone()));
+            bucket.take_requests();
+            cluster.start_node(1);
+            until("a survey starts", || bucket.take_requests().into_iter().find(is_survey));
+            run(&cluster, "INCR count");
+            await_archive(&cluster);
+            assert_eq!(cluster.node(1).status("archive"), "ok");
+        }
+    }
+
+    #[test]
+    fn objects_expire_on_a_server_that_fails_full_pages() {
+        let bucket = Bucket::in_memory();
+        bucket.set_faults(|it| {
+            (is_survey(it) && it.query["max-keys"] == "1000").then_some(Fault::Cut(0))
+        });
+        let cluster = start(&bucket, 1, &["--archive-retention=2s"]);
+        write_until(&cluster, "it deletes", || {
+            bucket.take_requests().iter().any(|it| it.is_deletion())
+        });
+    }
+
+    #[test]
+    fn two_writers_in_one_directory_are_both_listed() {
+        let bucket = Bucket::in_memory();
+        let (mut original, mut copy) = (start(&bucket, 1, &[]), prepare(&bucket, 1, &[]));
+        run(&original, "SET before 1");
+        await_archive(&original);
+        let data = original.data(1).with_extension("copy");
+        succeeds(Command::new("cp").arg("-a").args([&original.data(1), &data]));
+        copy.keep_data_in(1, data);
+        copy.start_node(1);
+        (0..5).for_each(|key| _ = run(&copy, &format!("SET {key} 1")));
+        await_archive(&copy);
+        copy.kill(1);
+        // The original writes, and is lost before its next check.
+        run(&original, "SET after 1");
+        await_archive(&original);
+        original.kill(1);
+        let check = |flags: &str| bucket.command(&format!("restore {ARCHIVE} --dry-run {flags}"));
+        let refusal = error_of(&mut check(""));
+        let times =
+            refusal.split("last_write=").skip(1).filter_map(|it| it.split_whitespace().next());
+        let lines =
+            String::from_iter(times.map(|it| succeeds(&mut check(&format!("--to-time {it}")))));
+        assert!(lines.contains(" keys=2 ") && lines.contains(" keys=6 "), "{refusal}{lines}");
+    }
+
+    #[test]
+    fn an_idle_store_and_the_copy_that_has_continued_its_history_are_both_listed() {
+        let bucket = Bucket::in_memory();
+        let (original, mut copy) = (start(&bucket, 1, &[]), prepare(&bucket, 1, &[]));
+        run(&original, "MSET a 1 b 2 c 3");
+        await_archive(&original);
+        let data = original.data(1).with_extension("copy");
+        succeeds(Command::new("cp").arg("-a").args([&original.data(1), &data]));
+        copy.keep_data_in(1, data);
+        copy.start_node(1);
+        run(&copy, "FLUSHALL");
+        await_archive(&copy);
+        copy.kill(1);
+        let refusal = poll(Duration::from_millis(500), "the original has noticed", || {
+            let output = bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
+            (output.status.code() == Some(2)).then(|| String::from_utf8(output.stderr).unwrap())
+        });
+        let directories = refusal.split("directory=").skip(1).map(|it| it.lines().next().unwrap());
+        let check =
+            |it| succeeds(&mut bucket.command(&format!("restore {ARCHIVE}/{it} --dry-run")));
+        let lines = String::from_iter(directories.map(check));
+        assert!(lines.contains(" keys=3 ") && lines.contains(" keys=0 "), "{lines}");
     }
 
     #[test]

@@ -168,6 +168,30 @@ mod slow {
     }
 
     #[test]
+    fn a_group_whose_archive_ends_much_earlier_is_named() {
+        let bucket = Bucket::in_memory();
+        let mut machines = Machines::prepare(1, &format!("--groups=2 --archive-dir={ARCHIVE}"));
+        machines.own_environment = bucket.environment();
+        machines.launch(1, "");
+        machines.settle();
+        let client = machines.client();
+        let write_and_check = || {
+            (0..40).for_each(|at| _ = client.set(format!("key:{at}"), "").unwrap());
+            bucket.command(&format!("restore {ARCHIVE} --dry-run")).run()
+        };
+        let pause = Duration::from_millis(500);
+        poll(pause, "all keys are archived", || (keys(&write_and_check()) == 40).then_some(()));
+        let cluster = second_cluster(&bucket);
+        bucket.set_faults(move |it| {
+            (it.method == "PUT" && it.path.contains(&cluster))
+                .then_some(Fault::Error(403, "AccessDenied"))
+        });
+        poll(pause, "the restore warns", || {
+            String::from_utf8_lossy(&write_and_check().stderr).find("archive of group 2 ends at")
+        });
+    }
+
+    #[test]
     fn a_store_is_told_apart_from_the_empty_one_that_has_started_in_its_place() {
         let bucket = Bucket::in_memory();
         let mut machines = Machines::prepare(3, &format!("--groups=2 --archive-dir={ARCHIVE}"));

@@ -5,7 +5,7 @@ use kvorum::snapshot::snapshot_name;
 use kvorum_protocol::LogIndex;
 
 use super::rig::{Node, at, catalog, ranges, restore};
-use crate::support::memory_disk::{Failure, Loss, MemoryDisk};
+use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 
 const RETENTION_S: u64 = 8;
 
@@ -98,6 +98,44 @@ fn damage_is_never_skipped_but_another_copy_replaces_it() {
     assert_eq!(ranges(&[&damaged]), [(2, 8)]);
     node.archive(&mut node.archiver(&damaged, 1000));
     assert_eq!(ranges(&[&damaged]), [(2, 8), (20, 20)]);
+}
+
+#[test]
+fn an_idle_node_notices_any_lost_file_and_makes_its_state_restorable_again() {
+    let segments = [1, 2, 3].map(|number| format!("log-{number:016x}.kva"));
+    for name in segments.into_iter().chain([snapshot_name(LogIndex(2))]) {
+        let (mut node, archive) = (Node::new(), MemoryDisk::new());
+        let mut archiver = node.archiver(&archive, 1000);
+        node.write(1);
+        node.snapshot();
+        node.archive(&mut archiver);
+        node.write(9);
+        node.archive(&mut archiver);
+        archive.lose(&name);
+        for _ in 0..2 {
+            node.now_ms += 20_000;
+            node.archive(&mut archiver);
+        }
+        assert_eq!(restore(&[&archive], at(20)).unwrap(), 20, "{name}");
+        assert_eq!((node.progress.restorable.index.0, &node.progress.failure), (20, &None));
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_deleted_does_not_stop_the_log() {
+    let (mut node, archive) = (Node::new(), MemoryDisk::new());
+    let mut archiver = node.archiver(&archive, RETENTION_S);
+    for second in 1..=40 {
+        node.write(1);
+        if second == 11 {
+            archive.fail_next(Operation::Name, 0, Failure::Io);
+        }
+        node.archive(&mut archiver);
+        let progress = &node.progress;
+        assert_eq!((progress.restorable.index.0, &progress.failure), (2 * second, &None));
+        assert_eq!(progress.retention_failure.is_some(), (11..21).contains(&second), "{second}");
+    }
+    assert_eq!(ranges(&[&archive]), [(62, 80)]);
 }
 
 mod slow {

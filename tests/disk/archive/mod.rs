@@ -1,5 +1,6 @@
 //! The archive, and point-in-time recovery.
 
+mod clocks;
 mod cluster;
 mod etcd;
 mod faults;

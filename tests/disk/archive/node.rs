@@ -128,6 +128,61 @@ mod slow {
     use super::*;
 
     #[test]
+    fn the_latest_state_is_refused_if_later_writes_are_lost() {
+        let temp = tempfile::tempdir().unwrap();
+        let (archive, new) = (temp.path().join("archive"), temp.path().join("new"));
+        let mut server = Server::start(&["--archive-dir", text(&archive)]);
+        // Each start begins a segment.
+        for key in 1..=3 {
+            assert_eq!(server.text().ask(&format!("SET {key} 1")), "OK");
+            wait_until_archived(&server);
+            server.kill();
+            if key < 3 {
+                server.start_again();
+            }
+        }
+        let segment = |number: u64| entries(&archive)[0].join(format!("log-{number:016x}.kva"));
+        let restore = ["restore", text(&archive), "--data", text(&new)];
+        let check = |cause: &str, keys: &str| {
+            let error = fails(&[&restore[..], &["--latest"]].concat(), 1);
+            assert!(error.contains(cause) && !new.exists(), "{error}");
+            let remedy = Vec::from_iter(error.rsplit(" with ").next().unwrap().split_whitespace());
+            assert!(succeeds(&[&restore[..], &remedy].concat()).contains(keys));
+            fs::remove_dir_all(&new).unwrap();
+        };
+        let last = fs::read(segment(3)).unwrap();
+        fs::write(segment(3), "").unwrap();
+        check("is damaged", " keys=2\n");
+        fs::write(segment(3), last).unwrap();
+        fs::remove_file(segment(2)).unwrap();
+        check("follow a gap", " keys=1\n");
+    }
+
+    #[test]
+    fn an_old_copy_of_a_node_does_not_hide_the_history_of_its_original() {
+        let temp = tempfile::tempdir().unwrap();
+        let (archive, copy) = (temp.path().join("archive"), temp.path().join("copy"));
+        let mut server = Server::start(&["--archive-dir", text(&archive)]);
+        wait_until_archived(&server);
+        server.kill();
+        tool("cp", &["-a", text(server.data()), text(&copy)]);
+        server.start_again();
+        assert_eq!(server.text().ask("SET original 1"), "OK");
+        wait_until_archived(&server);
+        server.kill();
+        let copy = Server::start_in(&copy, &["--archive-dir", text(&archive)]);
+        copy.wait_for_status("archive_gaps", |gaps| gaps == 1);
+        (0..5).for_each(|key| assert_eq!(copy.text().ask(&format!("SET {key} 1")), "OK"));
+        wait_until_archived(&copy);
+        let check = ["restore", text(&archive), "--dry-run"];
+        let refusal = fails(&check, 2);
+        let times = refusal.split("last_write=").skip(1).map(|rest| rest.lines().next().unwrap());
+        let lines = times.map(|time| succeeds(&[&check[..], &["--to-time", time]].concat()));
+        let [first, second] = &Vec::from_iter(lines)[..] else { panic!("{refusal}") };
+        assert!(first.contains(" keys=1 ") && second.contains(" keys=5 "), "{first}{second}");
+    }
+
+    #[test]
     fn commands_are_found_by_name_key_and_time_without_their_values() {
         let temp = tempfile::tempdir().unwrap();
         let (archive, new) = (temp.path().join("archive"), temp.path().join("new"));

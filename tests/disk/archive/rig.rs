@@ -34,6 +34,8 @@ pub struct Node {
     committed: usize,
     pub floor: LogIndex,
     pub now_ms: u64,
+    /// The wall clock and the log time are this far ahead of the monotonic clock.
+    pub ahead_ms: u64,
     pub progress: Progress,
 }
 
@@ -61,6 +63,7 @@ impl Node {
             committed: 0,
             floor: LogIndex(0),
             now_ms: 0,
+            ahead_ms: 0,
             progress: Progress::default(),
         };
         node.change_leader();
@@ -110,7 +113,8 @@ impl Node {
 
     fn seal(&mut self, mut builder: BatchBuilder) {
         let prev_crc = self.end_of(self.batches.len()).crc;
-        let batch = builder.seal(self.term, LogTimeMs(self.now_ms), prev_crc).unwrap();
+        let batch =
+            builder.seal(self.term, LogTimeMs(self.now_ms + self.ahead_ms), prev_crc).unwrap();
         self.batches.push(batch.clone());
         self.record(Record::Batch(batch));
     }
@@ -168,6 +172,7 @@ impl Feed for Node {
             durable: self.end_of(self.batches.len()).index,
             terms: headers.map(|header| (header.first_index, header.term)).collect(),
             now_ms: self.now_ms,
+            wall_ms: self.now_ms + self.ahead_ms,
             ..Order::default()
         }
     }

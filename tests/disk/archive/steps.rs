@@ -149,6 +149,47 @@ fn a_log_that_has_lost_archived_entries_starts_a_new_history() {
 }
 
 #[test]
+fn an_abandoned_history_expires_although_its_versions_are_higher() {
+    let (mut before, mut after, archive) = (Node::new(), Node::new(), MemoryDisk::new());
+    let mut archiver = before.archiver(&archive, 100);
+    for _ in 0..30 {
+        before.write(1);
+        before.archive(&mut archiver);
+    }
+    assert_eq!(bases(&archive), [52]);
+    after.write(2);
+    after.now_ms = 40_000;
+    after.write(1);
+    // Each restart has to tell the two histories apart again.
+    for _ in 0..6 {
+        let mut archiver = after.archiver(&archive, 20);
+        after.archive(&mut archiver);
+        after.now_ms += 9000;
+        after.write(1);
+        after.archive(&mut archiver);
+        assert_eq!(after.progress.restorable.time.0, after.now_ms);
+    }
+    assert_eq!((bases(&archive), ranges(&[&archive])), (vec![14, 16, 18], vec![(14, 18)]));
+}
+
+#[test]
+fn two_histories_from_the_same_period_are_not_joined() {
+    let (mut first, mut second) = (Node::new(), Node::new());
+    let archives = [MemoryDisk::new(), MemoryDisk::new()];
+    first.write(4);
+    second.write(2);
+    second.now_ms += 1;
+    second.write(3);
+    first.archive(&mut first.archiver(&archives[0], WEEK_S));
+    second.archive(&mut second.archiver(&archives[1], WEEK_S));
+    let both = archives.each_ref();
+    assert_eq!(ranges(&both), [(1, 8), (1, 10)]);
+    assert!(matches!(restore(&both, at(7)), Err(ArchiveError::Ambiguous { .. })));
+    // The time of the last write names a history.
+    assert_eq!([4000, 5001].map(|time| restore(&both, at_ms(time)).unwrap()), [8, 10]);
+}
+
+#[test]
 fn a_version_inside_a_gap_is_restored_as_the_state_before_it() {
     let (mut node, archive) = (Node::new(), MemoryDisk::new());
     node.write(1);

@@ -1,5 +1,6 @@
 //! Sends the state of the log to the archive thread twice a second, and tracks the archive's lag.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,9 @@ const LAG_MAX: Duration = Duration::from_secs(60);
 /// successor may be stopping too.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
+/// The lag is tracked for this many orders. The entries of further ones count as equally old.
+const WAITING_MAX: usize = 1024;
+
 /// The longest that a shutdown waits for the archive.
 const FINISH_MAX: Duration = Duration::from_secs(1);
 
@@ -30,8 +34,8 @@ const FINISH_MAX: Duration = Duration::from_secs(1);
 pub struct ArchiveDriver {
     pub thread: ArchiveThread,
     order_at: Instant,
-    /// Since when the archive has lacked committed entries.
-    behind_since: Option<Instant>,
+    /// The last entries of the orders that cannot be restored yet, with their monotonic times.
+    waiting: VecDeque<(LogIndex, u64)>,
     lag_max: Duration,
     is_shared: bool,
     role: Role,
@@ -46,7 +50,7 @@ impl ArchiveDriver {
             is_shared: Address::is_one(&settings.path),
             thread: ArchiveThread::start(settings, local)?,
             order_at: Instant::default(),
-            behind_since: None,
+            waiting: VecDeque::new(),
             role: Role::Follower,
             led_at: None,
         })
@@ -71,17 +75,19 @@ impl ArchiveDriver {
             Role::Follower
         };
         let order = Order { snapshot, role: self.role, ..order(now, node) };
-        let last = order.last();
+        let (last, now_ms) = (order.last(), order.now_ms);
         let progress = self.thread.submit(order);
         let restorable = progress.restorable;
-        let is_behind = restorable.index < last;
-        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now.monotonic));
-        // The first bound is tight after an idle period, and the second under constant load.
-        let behind_for = self.behind_since.map_or(Duration::ZERO, |at| now.monotonic.since(at));
-        let since = |ms| Duration::from_millis(now.wall_ms.saturating_sub(ms));
-        // A follower knows the lag only as of its last look at the bucket.
-        let unseen = progress.seen_at_ms.map_or(Duration::ZERO, since);
-        let lag = behind_for.min(since(restorable.time.0)).saturating_sub(unseen);
+        let is_full = self.waiting.len() == WAITING_MAX;
+        match self.waiting.back_mut() {
+            Some((index, _)) if is_full || *index >= last => *index = last,
+            _ => self.waiting.push_back((last, now_ms)),
+        }
+        self.waiting.retain(|(index, _)| *index > restorable.index);
+        // A follower knows the lag only as of its last listing of the bucket.
+        let seen_at_ms = progress.seen_at_ms.unwrap_or(now_ms);
+        let lag_ms = self.waiting.front().map_or(0, |(_, at_ms)| seen_at_ms.saturating_sub(*at_ms));
+        let lag = Duration::from_millis(lag_ms);
         ArchiveStatus { index: restorable.index, lag, is_lagging: lag >= self.lag_max, progress }
     }
 
@@ -117,7 +123,8 @@ fn order(now: &Now, node: &Node) -> Order {
         state_hash: (node.applied() == committed.index).then(|| node.state().hash()),
         durable: node.raft().log().synced(),
         terms: node.raft().log().committed_terms(),
-        now_ms: now.wall_ms,
+        now_ms: now.monotonic.0 / 1_000_000,
+        wall_ms: now.wall_ms,
         ..Order::default()
     }
 }

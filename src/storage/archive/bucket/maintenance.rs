@@ -1,161 +1,331 @@
-//! The leader's work on a timeline besides uploads: measuring it, and deleting its expired objects.
-//! Each step makes a few requests, so that the log is not delayed by a long listing.
+//! The leader's work on a timeline besides uploads. A *survey* lists all its objects, looks for a
+//! hole, and deletes the expired ones. It runs on its own thread, so that it never delays the log.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use kvorum_bucket::{Bucket, Error, Object, PAGE_KEYS};
-use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_bucket::{Address, Bucket, Error, Object, PAGE_KEYS};
+use kvorum_core::LogEnd;
+use kvorum_protocol::LogIndex;
 
-use super::names::{BASES, SEGMENTS, SegmentName, base_of};
+use super::names::{SEGMENTS, SegmentName, base_of, precedes};
 use super::search::Tip;
+use crate::archive::destination::CHECK_MS;
 use crate::archive::feed::Order;
 use crate::archive::inventory::Base;
+use crate::archive::retention::Retention;
+use crate::{OnDemand, ThreadOptions};
 
 /// A restore pays for each request, so a segment counts as at least this size. A trickle of writes
 /// then causes a base after a few hours.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
-/// After a failure, deleting is retried after a quarter of the retention period, or after this
-/// time.
-const RETRY_PAUSE_MS_MAX: u64 = 10 * 60_000;
+/// The page size after a failed request. A server can be too slow for a full page.
+const SMALL_PAGE_KEYS: usize = 100;
 
-/// The size and the retention schedule of a timeline, for one leader's term.
+/// The size of a timeline, and the schedule of its surveys.
 pub(super) struct Maintenance {
-    retention_ms: u64,
-    /// The segments that are not measured yet follow this name.
-    unmeasured: Option<String>,
-    /// The size of the measured segments, and of the bases.
-    segment_bytes: u64,
-    base_bytes: u64,
-    /// The work of replaying the measured segments after the newest base, in bytes.
-    pub log_bytes: u64,
-    /// The time from which there may be objects to delete.
-    prune_at_ms: u64,
+    thread: OnDemand<(Job, Arc<OnceLock<Survey>>)>,
+    running: Option<Running>,
+    /// The time of the next survey.
+    due_at_ms: u64,
+    /// Whether the unfinished uploads of former leaders have been aborted.
+    has_aborted: bool,
     /// The first object of the last deletion.
     deleted: Option<String>,
+    pub size: Size,
+    /// The error of the last survey.
     pub failure: Option<Arc<str>>,
 }
 
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    /// The size of all objects.
+    pub bytes: u64,
+    /// The work of replaying the segments after the newest base, in bytes.
+    pub log_bytes: u64,
+}
+
+struct Running {
+    result: Arc<OnceLock<Survey>>,
+    at_ms: u64,
+    /// The end of the timeline and its newest base at the start.
+    end: Option<LogEnd>,
+    base: Option<LogEnd>,
+    aborts_uploads: bool,
+    /// The segments that have been uploaded since.
+    added: Size,
+}
+
+/// Batches that are missing between two objects of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Hole {
+    pub start: LogEnd,
+    pub end: LogEnd,
+    /// The index after which the run starts.
+    pub run: LogIndex,
+}
+
+/// The result of a survey, for the writer.
+pub(super) struct Findings {
+    /// The time at which the survey started.
+    pub at_ms: u64,
+    /// Whether the newest objects are the expected ones; `None` if uploads have changed them.
+    pub is_tip_intact: Option<bool>,
+    /// The newest hole.
+    pub hole: Option<Hole>,
+}
+
 impl Maintenance {
-    pub fn new(tip: &Tip, retention_ms: u64) -> Maintenance {
+    pub fn new() -> Maintenance {
+        let run = |(job, result): (Job, Arc<OnceLock<Survey>>)| _ = result.set(job.run());
         Maintenance {
-            retention_ms,
-            unmeasured: tip.end().map(|end| SegmentName::before(end.index.next())),
-            segment_bytes: 0,
-            base_bytes: 0,
-            log_bytes: 0,
-            prune_at_ms: if tip.base.is_some() { 0 } else { u64::MAX },
+            thread: OnDemand::new(ThreadOptions::named("kvorum-survey"), run),
+            running: None,
+            due_at_ms: 0,
+            has_aborted: false,
             deleted: None,
+            size: Size::default(),
             failure: None,
         }
     }
 
-    pub fn bytes(&self) -> u64 {
-        self.segment_bytes + self.base_bytes
+    /// Forgets the timeline, because the node is not its leader.
+    pub fn reset(&mut self) {
+        self.thread.clear();
+        (self.running, self.deleted, self.failure) = (None, None, None);
+        (self.has_aborted, self.size) = (false, Size::default());
+    }
+
+    /// Whether a survey would abort an upload in parts that starts now.
+    pub fn is_aborting(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.aborts_uploads)
     }
 
     pub fn add_segment(&mut self, tip: &Tip, segment: &SegmentName, bytes: u64) {
-        self.segment_bytes += bytes;
-        if tip.base.as_ref().is_none_or(|base| base.end.index <= segment.span.start.index) {
-            self.log_bytes += bytes.max(SEGMENT_BYTES_MIN);
-        }
+        self.size.add_segment(tip, segment, bytes);
+        self.running.iter_mut().for_each(|it| it.added.add_segment(tip, segment, bytes));
     }
 
     pub fn add_base(&mut self, base: &Base) {
-        self.log_bytes = 0;
-        self.base_bytes += base.info.bytes;
-        self.prune_at_ms = self.prune_at_ms.min(self.expiry_ms(base));
+        self.size = Size { bytes: self.size.bytes.saturating_add(base.info.bytes), log_bytes: 0 };
     }
 
-    pub fn is_due(&self, order: &Order) -> bool {
-        self.unmeasured.is_some() || order.now_ms >= self.prune_at_ms
+    /// Makes the next survey due.
+    pub fn hasten(&mut self) {
+        self.due_at_ms = 0;
     }
 
-    /// Does the next piece of work. A failure to delete does not stop the archive.
-    pub fn step(
-        &mut self,
-        bucket: &Bucket,
-        tip: &Tip,
-        order: &Order,
-        keep_from: LogTimeMs,
-    ) -> Result<(), Error> {
-        if let Some(after) = &self.unmeasured {
-            let page = bucket.list(&tip.directory, SEGMENTS, Some(after), PAGE_KEYS)?;
-            self.unmeasured = page.get(PAGE_KEYS - 1).map(|last| last.name.clone());
-            for object in &page {
-                if let Some(segment) = SegmentName::decode(&object.name) {
-                    self.add_segment(tip, &segment, object.bytes);
-                }
-            }
-            return Ok(());
+    /// Starts a survey if one is due.
+    pub fn start(&mut self, bucket: &Bucket, tip: &Tip, order: &Order, retention: &Retention) {
+        if self.running.is_some() || order.now_ms < self.due_at_ms || tip.base.is_none() {
+            return;
         }
-        let (bases, segments) = self.find_expired(bucket, tip, keep_from)?;
-        // The bases go first, so that each remaining one keeps its log.
-        let expired = if bases.is_empty() { &segments } else { &bases };
-        let first = expired.first().map(|object| object.name.clone());
-        let deleted = match &first {
-            None => Ok(0),
-            Some(name) if self.deleted.take() == first => Err(format!(
-                "{} remains after its deletion; check the server",
-                tip.directory.join(name)
-            )),
-            Some(_) => bucket.delete(&tip.directory, expired).map_err(|error| error.to_string()),
+        // A run without a base is about to get one, whose upload must go on.
+        let aborts_uploads = !self.has_aborted && tip.has_history();
+        self.has_aborted |= aborts_uploads;
+        let job = Job {
+            bucket: bucket.clone(),
+            tip: tip.clone(),
+            retention: retention.clone(),
+            aborts_uploads,
+            deleted: self.deleted.take(),
         };
-        match (&deleted, &self.failure) {
-            (Err(error), None) => {
-                log::warn!("archiving continues, but expired objects stay: {error}")
+        let result = Arc::new(OnceLock::new());
+        self.thread.submit((job, Arc::clone(&result)));
+        let (at_ms, end, base, added) = (order.now_ms, tip.end(), tip.base_end(), Size::default());
+        self.running = Some(Running { result, at_ms, end, base, aborts_uploads, added });
+    }
+
+    /// Returns the findings of a survey that has just succeeded, and schedules the next one.
+    pub fn collect(&mut self, tip: &Tip, retention: &Retention) -> Option<Findings> {
+        let running = self.running.take_if(|it| it.result.get().is_some())?;
+        let survey = running.result.get()?;
+        match (&survey.failure, &self.failure) {
+            (Some(error), None) => {
+                log::warn!("archiving continues, but expired objects stay: {error}");
             }
-            (Ok(_), Some(_)) => log::info!("the archive's expired objects are deleted again"),
+            (None, Some(_)) => log::info!("the archive's expired objects are deleted again"),
             _ => {}
         }
-        let count = *deleted.as_ref().unwrap_or(&0);
-        self.failure = deleted.err().map(Arc::from);
-        if self.failure.is_some() {
-            self.prune_at_ms = order.now_ms + RETRY_PAUSE_MS_MAX.min(self.retention_ms / 4);
-        } else if !expired.is_empty() {
-            self.deleted = first;
-            let bytes = segments.iter().take(count).map(|it| it.bytes).sum();
-            self.segment_bytes = self.segment_bytes.saturating_sub(bytes);
-            self.prune_at_ms = 0;
+        self.failure.clone_from(&survey.failure);
+        self.deleted.clone_from(&survey.deleted);
+        // The pause grows with the listing, so that the cost per day is constant.
+        let pause_ms = CHECK_MS.min(retention.period_ms / 4) * survey.pages.max(1);
+        self.due_at_ms = running.at_ms + pause_ms;
+        let listed = survey.listed.as_ref()?;
+        let has_same_base = tip.base_end() == running.base;
+        if has_same_base {
+            self.size = Size {
+                bytes: listed.size.bytes.saturating_add(running.added.bytes),
+                log_bytes: listed.size.log_bytes.saturating_add(running.added.log_bytes),
+            };
         }
-        Ok(())
+        let is_tip_intact = match has_same_base && tip.has_history() {
+            true if listed.base != running.base => Some(false),
+            true if tip.end() == running.end => Some(listed.end == running.end),
+            _ => None,
+        };
+        Some(Findings { at_ms: running.at_ms, is_tip_intact, hole: listed.hole })
+    }
+}
+
+impl Size {
+    fn add_segment(&mut self, tip: &Tip, segment: &SegmentName, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if tip.base_end().is_none_or(|base| base.index <= segment.span.start.index) {
+            self.log_bytes = self.log_bytes.saturating_add(bytes.max(SEGMENT_BYTES_MIN));
+        }
+    }
+}
+
+struct Job {
+    bucket: Bucket,
+    tip: Tip,
+    retention: Retention,
+    aborts_uploads: bool,
+    /// The first object of the last deletion.
+    deleted: Option<String>,
+}
+
+#[derive(Default)]
+struct Survey {
+    /// The number of requests for the listing.
+    pages: u64,
+    /// `None` if the listing has failed.
+    listed: Option<Listed>,
+    /// The first object that was deleted.
+    deleted: Option<String>,
+    failure: Option<Arc<str>>,
+}
+
+struct Listed {
+    /// The end of the timeline and its newest base.
+    end: Option<LogEnd>,
+    base: Option<LogEnd>,
+    hole: Option<Hole>,
+    /// The size without the objects that have been deleted, or uploaded meanwhile.
+    size: Size,
+}
+
+/// The objects of a timeline, newest first.
+#[derive(Default)]
+struct Objects {
+    bases: Vec<(LogEnd, Object)>,
+    segments: Vec<(SegmentName, Object)>,
+}
+
+impl Job {
+    fn run(&self) -> Survey {
+        if self.aborts_uploads {
+            // A former leader may have died during an upload. The permissions are optional.
+            let _ = self.bucket.abort_uploads(&self.tip.directory);
+        }
+        let mut survey = Survey::default();
+        let mut objects = match self.list(&mut survey.pages) {
+            Ok(objects) => objects,
+            Err(error) => return Survey { failure: Some(error.to_string().into()), ..survey },
+        };
+        let base = objects.bases.first().map(|(end, _)| *end);
+        let last = objects.segments.first().map(|(it, _)| it.span.end);
+        // After a gap, a run is only a base until the next write.
+        let is_base_only =
+            base == self.tip.end() && last.map(|it| it.index) < base.map(|it| it.index);
+        let end = if is_base_only { base } else { last };
+        let expired = self.take_expired(&mut objects);
+        let mut size = Size::default();
+        for (segment, object) in &objects.segments {
+            if self.tip.end().is_some_and(|end| segment.span.end.index <= end.index) {
+                size.add_segment(&self.tip, segment, object.bytes);
+            }
+        }
+        let first = expired.first().map(|object| object.name.clone());
+        let mut left = &expired[..];
+        match &first {
+            Some(name) if self.deleted == first => {
+                let address = self.tip.directory.join(name);
+                let message = format!("{address} remains after its deletion; check the server");
+                survey.failure = Some(message.into());
+            }
+            _ => {
+                let deleted = delete(&self.bucket, &self.tip.directory, &mut left);
+                survey.failure = deleted.err().map(|error| error.to_string().into());
+            }
+        }
+        survey.deleted = first.filter(|_| left.len() < expired.len());
+        let others = objects.bases.iter().map(|(_, object)| object).chain(left);
+        size.bytes = others.fold(size.bytes, |bytes, object| bytes.saturating_add(object.bytes));
+        Survey {
+            listed: Some(Listed { end, base, hole: self.find_hole(&objects), size }),
+            ..survey
+        }
     }
 
-    /// Returns a page of the bases, or else of the segments, that are older than the newest base
-    /// which is not after `keep_from`. Schedules the next search.
-    fn find_expired(
-        &mut self,
-        bucket: &Bucket,
-        tip: &Tip,
-        keep_from: LogTimeMs,
-    ) -> Result<(Vec<Object>, Vec<Object>), Error> {
-        let objects = bucket.list(&tip.directory, BASES, None, usize::MAX)?.into_iter();
-        let decode = |it: Object| Some((base_of(&it, &tip.directory, tip.timeline.cluster)?, it));
-        let bases = Vec::from_iter(objects.filter_map(decode));
-        self.base_bytes = bases.iter().map(|(_, object)| object.bytes).sum();
-        let end = tip.end().map_or(LogIndex(0), |end| end.index);
-        let kept = bases.iter().position(|(it, _)| it.end.time <= keep_from && it.end.index <= end);
-        let older = kept.map_or(&[][..], |at| &bases[at + 1..]);
-        let older = Vec::from_iter(older.iter().take(PAGE_KEYS).map(|(_, object)| object.clone()));
-        let mut segments = Vec::new();
-        if let Some(at) = kept.filter(|_| older.is_empty()) {
-            // The segment that ends at the base stays, because it may be the last one.
-            let base = bases[at].0.end.index;
-            let after = SegmentName::before(base);
-            segments = bucket.list(&tip.directory, SEGMENTS, Some(&after), PAGE_KEYS)?;
-            // A server that lists the wrong objects must not cause their loss.
-            let is_older = |segment: SegmentName| segment.span.end.index < base;
-            segments.retain(|object| SegmentName::decode(&object.name).is_some_and(is_older));
+    fn list(&self, pages: &mut u64) -> Result<Objects, Error> {
+        let Tip { directory, timeline, .. } = &self.tip;
+        let (mut objects, mut after) = (Objects::default(), SEGMENTS.to_owned());
+        let mut page_keys = PAGE_KEYS;
+        loop {
+            *pages += 1;
+            let mut page = match self.bucket.list(directory, "", Some(&after), page_keys) {
+                Err(_) if page_keys > SMALL_PAGE_KEYS => {
+                    page_keys = SMALL_PAGE_KEYS;
+                    continue;
+                }
+                page => page?,
+            };
+            // A server that repeats a page must not keep the survey going.
+            page.retain(|object| object.name > after);
+            let next = page.get(page_keys - 1).map(|last| last.name.clone());
+            for object in page {
+                if let Some(segment) = SegmentName::decode(&object.name) {
+                    objects.segments.push((segment, object));
+                } else if let Some(base) = base_of(&object, directory, timeline.cluster) {
+                    objects.bases.push((base.end, object));
+                }
+            }
+            let Some(next) = next else { return Ok(objects) };
+            after = next;
         }
-        let next = bases[..kept.unwrap_or(bases.len())].last();
-        let soonest =
-            keep_from.0 + self.retention_ms + RETRY_PAUSE_MS_MAX.min(self.retention_ms / 4);
-        self.prune_at_ms = next.map_or(u64::MAX, |(base, _)| self.expiry_ms(base).max(soonest));
-        Ok((older, segments))
     }
 
-    /// Returns the time at which the objects before a base expire.
-    fn expiry_ms(&self, base: &Base) -> u64 {
-        base.end.time.0.saturating_add(self.retention_ms)
+    /// Removes and returns the objects before the newest expired base. The bases come first, so
+    /// that each remaining one keeps its log if the deletion stops.
+    fn take_expired(&self, objects: &mut Objects) -> Vec<Object> {
+        let last = self.tip.end().unwrap_or_default().index;
+        let ends = objects.bases.iter().map(|(end, _)| *end);
+        let expired = ends.filter(|end| end.index <= last && self.retention.has_expired(end));
+        let kept = expired.map(|end| end.index).max().unwrap_or_default();
+        let bases = objects.bases.extract_if(.., |(end, _)| end.index < kept);
+        // The segment that ends at the base stays, because it may be the last one.
+        let segments = objects.segments.extract_if(.., |(it, _)| it.span.end.index < kept);
+        bases.map(|it| it.1).chain(segments.map(|it| it.1)).collect()
     }
+
+    /// Follows the segments back from the end. Missing batches are a hole if a base of their run
+    /// precedes them. Otherwise they have expired, or are a gap.
+    fn find_hole(&self, objects: &Objects) -> Option<Hole> {
+        let (mut run, mut end) = self.tip.run?;
+        let hole = |run: LogIndex, earlier: LogEnd, end: LogEnd| {
+            let base = objects.bases.iter().map(|it| it.0).rfind(|base| base.index >= run)?;
+            let start = if base.index > earlier.index { base } else { earlier };
+            (start.index < end.index).then_some(Hole { start, end, run })
+        };
+        for (segment, _) in &objects.segments {
+            if precedes(&segment.span.end, &end) {
+                if let Some(hole) = hole(run, segment.span.end, end) {
+                    return Some(hole);
+                }
+                (run, end) = (segment.run, segment.span.start);
+            }
+        }
+        hole(run, LogEnd::default(), end)
+    }
+}
+
+/// Deletes objects in order. After an error, `left` has the remaining ones.
+fn delete(bucket: &Bucket, directory: &Address, left: &mut &[Object]) -> Result<(), Error> {
+    while !left.is_empty() {
+        *left = &left[bucket.delete(directory, &left[..left.len().min(PAGE_KEYS)])?..];
+    }
+    Ok(())
 }

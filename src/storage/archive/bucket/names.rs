@@ -37,11 +37,12 @@ impl SegmentName {
         let decoded = SegmentName { span, run: LogIndex(run) };
         (start.index < end.index && decoded.encode() == name).then_some(decoded)
     }
+}
 
-    /// Returns a name after which a listing has the segments that end before `index`.
-    pub fn before(index: LogIndex) -> String {
-        format!("{SEGMENTS}{:016x}z", !index.0)
-    }
+/// Whether a segment belongs before the newer one that starts at `wanted`, possibly with a gap. The
+/// others overlap it: a former leader's last uploads, or those of a copy of the store.
+pub(super) fn precedes(end: &LogEnd, wanted: &LogEnd) -> bool {
+    end == wanted || end.index < wanted.index
 }
 
 pub(super) fn base_name(end: &LogEnd) -> String {
@@ -112,8 +113,7 @@ mod tests {
     #[test]
     fn newer_segments_sort_first_and_names_are_exact() {
         let [old, new] = [segment(3, 15), segment(15, 16)].map(|it| it.encode());
-        let bound = SegmentName::before(LogIndex(16));
-        assert!(new < bound && bound < old, "{new} {bound} {old}");
+        assert!(new < old, "{new} {old}");
         assert_eq!(SegmentName::decode(&old), Some(segment(3, 15)));
         for wrong in [old.replace("-7-", "-07-"), old.clone() + "x", segment(5, 5).encode()] {
             assert_eq!(SegmentName::decode(&wrong), None, "{wrong}");

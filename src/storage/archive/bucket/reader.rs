@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kvorum_bucket::{Address, Bucket, Download};
-use kvorum_core::LogEnd;
 
-use super::names::{SegmentName, base_of, path_of, timeline_of};
+use super::names::{SegmentName, base_of, path_of, precedes, timeline_of};
 use crate::archive::error::ArchiveError;
 use crate::archive::inventory::Base;
 use crate::archive::point::{Span, Timeline};
@@ -49,15 +48,17 @@ pub(in crate::archive) struct Listing {
     pub bases: Vec<(Remote, Base)>,
 }
 
-/// Lists an archive, or the directory of one timeline.
+/// Lists an archive, or the directory of one timeline. If two copies of a store have written to a
+/// directory at once, its address stands for the longer history, whose writer has stayed there.
 pub(in crate::archive) fn find(
     buckets: &Arc<dyn Buckets>,
     address: &Address,
 ) -> Result<Listing, ArchiveError> {
     let (bucket, mut listing) = (buckets.open(address)?, Listing::default());
-    let directories = match timeline_of(address.name()) {
-        Some(_) => vec![address.clone()],
-        None => bucket.directories(address, "")?.iter().map(|name| address.join(name)).collect(),
+    let is_timeline = timeline_of(address.name()).is_some();
+    let directories = match is_timeline {
+        true => vec![address.clone()],
+        false => bucket.directories(address, "")?.iter().map(|name| address.join(name)).collect(),
     };
     for address in directories {
         let Some(timeline) = timeline_of(address.name()) else { continue };
@@ -70,21 +71,15 @@ pub(in crate::archive) fn find(
             let span = SegmentName::decode(&object.name).map(|it| it.span);
             let (name, bytes) = (object.name.into(), object.bytes);
             let remote = Remote { directory: Arc::clone(&directory), name, bytes };
-            if let Some(span) = span.filter(|span| precedes(&span.end, wanted)) {
+            if let Some(span) = span.filter(|it| wanted.is_none_or(|end| precedes(&it.end, &end))) {
                 listing.segments.push((remote, span));
-                wanted = Some(span.start);
+                wanted = is_timeline.then_some(span.start);
             } else if let Some(base) = base {
                 listing.bases.push((remote, base));
             }
         }
     }
     Ok(listing)
-}
-
-/// Whether a segment belongs before the newer one that starts at `wanted`, possibly with a gap. The
-/// others overlap it: a former leader's last uploads, or those of a copy of the store.
-fn precedes(end: &LogEnd, wanted: Option<LogEnd>) -> bool {
-    wanted.is_none_or(|wanted| *end == wanted || end.index < wanted.index)
 }
 
 impl Remote {

@@ -62,6 +62,11 @@ impl Tip {
         self.run.map(|(_, end)| end)
     }
 
+    /// Returns the position of the newest base.
+    pub fn base_end(&self) -> Option<LogEnd> {
+        self.base.as_ref().map(|base| base.end)
+    }
+
     /// Returns the newest base if it belongs to the run. It can be ahead of the log.
     pub fn base_of_run(&self) -> Option<&Base> {
         self.base.as_ref().filter(|base| self.run.is_some_and(|(start, _)| start <= base.end.index))
@@ -83,9 +88,7 @@ impl Tip {
         Ok(match self.end() {
             None => Relation::Unknown,
             Some(end) if end == order.committed => Relation::Own,
-            Some(end) if end.index == order.committed.index || order.has_diverged_from(&end) => {
-                Relation::Foreign
-            }
+            Some(end) if order.has_diverged_from(&end) => Relation::Foreign,
             Some(end) if end.index >= order.last() => Relation::Ahead,
             Some(end) if end.index < order.floor => Relation::Unknown,
             Some(end) => match local.fetch(&end, order, 1) {

@@ -8,7 +8,7 @@ use kvorum_bucket::{Address, Bucket, ErrorKind, Retries, Upload};
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, Term};
 
-use super::maintenance::Maintenance;
+use super::maintenance::{Findings, Hole, Maintenance};
 use super::names::{SegmentName, base_name};
 use super::search::{Relation, Tip, other_tips};
 use crate::archive::destination::{Anchor, BaseCopy, Destination, Permits};
@@ -16,11 +16,12 @@ use crate::archive::error::ArchiveError;
 use crate::archive::feed::{Order, Progress, Role};
 use crate::archive::inventory::Base;
 use crate::archive::local::Local;
-use crate::archive::point::{Checkpoint, Timeline};
+use crate::archive::point::{Checkpoint, Timeline, continues};
+use crate::archive::retention::Retention;
 use crate::archive::segment::Segment;
 
-/// While there are writes, each member lists the newest segment and base this often. It
-/// thereby notices another writer, or that the objects are gone.
+/// The leader lists the newest segment and base this often, unless a survey has just seen them. It
+/// thereby notices another writer, or that the objects are gone. Followers do so only after writes.
 const REFRESH_MS: u64 = 30_000;
 
 /// A follower that has seen the bucket lag lists again after this time.
@@ -34,7 +35,10 @@ const AHEAD_PAUSE_MS: u64 = 1000;
 
 /// Such a leader has a successor, and will soon step down, or else the timeline is that of a copy
 /// of the store. After this time, it is the latter.
-const AHEAD_MS_MAX: u64 = 15_000;
+const AHEAD_MS_MAX: u64 = 10_000;
+
+/// After this many losses in a row, uploading the objects again is no remedy.
+const LOSSES_MAX: u32 = 2;
 
 /// The archiver retries by itself, and reports the error meanwhile.
 const RETRIES: Retries = Retries { patience: Duration::ZERO, report: |_| {} };
@@ -55,7 +59,8 @@ pub struct BucketConfig {
 pub(in crate::archive) struct SharedBucket {
     archive: Address,
     interval_ms: u64,
-    retention_ms: u64,
+    /// The most log bytes per upload.
+    write_bytes: usize,
     new_id: fn() -> u64,
     /// `None` until its settings are usable.
     bucket: Option<Bucket>,
@@ -66,8 +71,16 @@ pub(in crate::archive) struct SharedBucket {
     /// A run without a base is known to be unbroken only from this index on. Its earlier objects
     /// may have been deleted.
     unbroken_from: LogIndex,
-    /// Whether the base of the run has been deleted, until the archiver has counted that.
+    /// Whether the run has lost its base, until the archiver has counted that.
     has_lost_base: bool,
+    /// How often the objects have vanished since a survey last found them.
+    losses: u32,
+    /// The part of a hole that is still to be uploaded.
+    hole: Option<Hole>,
+    /// The hole that the last survey has found.
+    last_hole: Option<Hole>,
+    /// The end of the newest hole that cannot be filled. No run reaches across it.
+    broken_at: LogIndex,
     /// Since when a timeline has been ahead of this writer's log.
     ahead_since: Option<u64>,
     /// The last entry, and since when it has been the last.
@@ -76,8 +89,7 @@ pub(in crate::archive) struct SharedBucket {
     upload: Option<(u64, LogIndex)>,
     /// Whether the group has had restorable objects, so that a new timeline leaves a gap.
     has_history: bool,
-    /// Only a leader has it.
-    maintenance: Option<Maintenance>,
+    maintenance: Maintenance,
 }
 
 #[derive(Clone, Copy)]
@@ -85,26 +97,34 @@ struct Listed {
     at_ms: u64,
     /// The term, if the node was a writer.
     term: Option<Term>,
+    /// The log time of the last committed batch.
+    time: LogTimeMs,
+    /// Whether a survey has found other objects since.
+    is_outdated: bool,
 }
 
 impl SharedBucket {
-    pub fn new(config: BucketConfig, cluster: ClusterId, retention_ms: u64) -> SharedBucket {
+    pub fn new(config: BucketConfig, cluster: ClusterId, write_bytes: usize) -> SharedBucket {
         let timeline = Timeline { cluster, id: config.timeline.unwrap_or_else(config.new_id) };
         SharedBucket {
             tip: Tip::empty(&config.address, timeline),
             has_history: config.timeline.is_some(),
             archive: config.address,
             interval_ms: u64::try_from(config.interval.as_millis()).unwrap_or(u64::MAX),
-            retention_ms,
+            write_bytes,
             new_id: config.new_id,
             bucket: None,
             listed: None,
             unbroken_from: LogIndex(0),
             has_lost_base: false,
+            losses: 0,
+            hole: None,
+            last_hole: None,
+            broken_at: LogIndex(0),
             ahead_since: None,
             quiet: (LogIndex(0), 0),
             upload: None,
-            maintenance: None,
+            maintenance: Maintenance::new(),
         }
     }
 
@@ -122,18 +142,20 @@ impl SharedBucket {
         order.is_final || self.end_index() < goal || order.has_passed(self.interval_ms, Some(at_ms))
     }
 
-    /// An idle group makes no requests.
+    /// In an idle group, only the leader makes requests.
     fn is_listing_due(&self, order: &Order, term: Option<Term>) -> bool {
         let Some(listed) = self.listed else { return true };
         let has_passed = |ms| order.has_passed(ms, Some(listed.at_ms));
         if term.is_some() {
-            let is_working = self.end_index() < order.last() && self.is_upload_due(order)
-                || self.maintenance.as_ref().is_some_and(|it| it.is_due(order));
+            let is_working = self.end_index() < order.last() && self.is_upload_due(order);
+            let is_checking = order.role == Role::Leader && self.tip.has_history();
             return term != listed.term
+                || listed.is_outdated
                 || self.ahead_since.is_some() && has_passed(AHEAD_PAUSE_MS)
-                || is_working && has_passed(REFRESH_MS);
+                || (is_working || is_checking) && has_passed(REFRESH_MS);
         }
-        let is_lagging = self.tip.end().is_some_and(|end| end.time.0 + REFRESH_MS < listed.at_ms);
+        let lag_ms = self.tip.end().map(|end| listed.time.0.saturating_sub(end.time.0));
+        let is_lagging = lag_ms.is_some_and(|ms| ms > REFRESH_MS);
         let uploaded_at = self.quiet.1 + self.interval_ms + UPLOAD_MS;
         let is_expected = listed.at_ms < uploaded_at && uploaded_at <= order.now_ms;
         let delays_compaction = self.tip.end().is_some_and(|end| end.index < order.snapshot);
@@ -159,12 +181,15 @@ impl SharedBucket {
         self.has_history |= self.tip.has_history();
         let mut tip = self.tip.clone();
         tip.read(&bucket, order.floor)?;
-        if self.tip.has_history() && tip.run.is_some() && tip.base.is_none() {
+        let [former_base, base] = [&self.tip, &tip].map(|it| it.base_end().map(|end| end.index));
+        if self.tip.has_history() && !tip.has_history() && base < former_base {
             log::warn!(
                 "the snapshot in {} has been deleted; the leader replaces it",
                 tip.directory
             );
-            self.has_lost_base = true;
+            // Without any object, the archiver counts the gap when it starts a run.
+            self.has_lost_base |= tip.run.is_some();
+            self.losses += 1;
         }
         let is_unchanged = is_continuing && before.is_some() && tip.end() == before;
         let mut relation = match term {
@@ -192,11 +217,91 @@ impl SharedBucket {
                 }
             }
         }
-        self.listed = Some(Listed { at_ms: order.now_ms, term });
+        self.listed = Some(Listed {
+            at_ms: order.now_ms,
+            term,
+            time: order.committed.time,
+            is_outdated: false,
+        });
         if self.has_lost_base || tip.end() != before {
             self.unbroken_from = tip.end().map_or(LogIndex(0), |end| end.index);
         }
-        Ok(self.adopt(tip, relation, order))
+        let is_same = self.adopt(tip, relation, order);
+        self.break_run(if is_same { self.broken_at } else { LogIndex(0) });
+        Ok(is_same)
+    }
+
+    /// Lets the run start after a hole, so that it needs a base from there on.
+    fn break_run(&mut self, at: LogIndex) {
+        self.broken_at = if at <= self.end_index() { at } else { LogIndex(0) };
+        if let Some((start, _)) = &mut self.tip.run {
+            *start = self.broken_at.max(*start);
+        }
+    }
+
+    fn apply(&mut self, Findings { at_ms, is_tip_intact, hole }: Findings) {
+        match (is_tip_intact, &mut self.listed) {
+            (Some(false), Some(listed)) => return listed.is_outdated = true,
+            (Some(true), Some(listed)) => listed.at_ms = listed.at_ms.max(at_ms),
+            _ => {}
+        }
+        self.losses *= u32::from(!self.tip.has_history());
+        let hole = hole.filter(|hole| hole.end.index > self.broken_at);
+        match mem::replace(&mut self.last_hole, hole) {
+            // Filling it has not helped.
+            Some(last) if Some(last) == hole => self.give_up(last),
+            _ => self.hole = hole,
+        }
+    }
+
+    /// Uploads the first segment of a hole again, if the node's log still has its batches.
+    fn fill(&mut self, hole: Hole, order: &Order, local: &mut Local) {
+        let Hole { start, end, run } = hole;
+        let fetched = (start.index >= order.floor && start.index < order.last())
+            .then(|| local.fetch(&start, order, self.write_bytes).ok());
+        let mut batches = fetched.flatten().unwrap_or_default();
+        batches.retain(|batch| batch.header().last_index() <= end.index);
+        let uploaded = (batches.first().is_some_and(|first| continues(&start, first.header())))
+            .then(|| self.put(run, start, &batches, None).ok());
+        match uploaded.flatten() {
+            Some(start) if start.index < end.index => self.hole = Some(Hole { start, ..hole }),
+            Some(_) => {
+                let (directory, end) = (&self.tip.directory, end.index);
+                log::warn!("{directory} lacked entries up to version {end}; uploaded them again");
+                self.maintenance.hasten();
+            }
+            None => self.give_up(hole),
+        }
+    }
+
+    /// Turns a hole into a gap.
+    fn give_up(&mut self, Hole { start, end, .. }: Hole) {
+        log::warn!(
+            "{} has lost the entries between versions {} and {}; later points are restored from \
+             the next snapshot; check what deletes objects there",
+            self.tip.directory,
+            start.index,
+            end.index
+        );
+        let had_history = self.tip.has_history();
+        self.break_run(end.index);
+        self.has_lost_base |= had_history && !self.tip.has_history();
+    }
+
+    /// Uploads a segment, and returns its end.
+    fn put(
+        &mut self,
+        run: LogIndex,
+        start: LogEnd,
+        batches: &[Batch],
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<LogEnd, ArchiveError> {
+        let (span, bytes) =
+            Segment::of_batches(self.tip.timeline.cluster, start, batches, checkpoint);
+        let name = SegmentName { span, run };
+        unless_exists(self.bucket().put(&self.tip.directory.join(&name.encode()), &bytes))?;
+        self.maintenance.add_segment(&self.tip, &name, bytes.len() as u64);
+        Ok(span.end)
     }
 
     /// Continues with a timeline, or with a new one if it is foreign.
@@ -235,7 +340,7 @@ impl Destination for SharedBucket {
         &mut self,
         order: &Order,
         local: &mut Local,
-        keep_from: LogTimeMs,
+        retention: &mut Retention,
     ) -> Result<Permits, ArchiveError> {
         if self.bucket.is_none() {
             self.bucket = Some(Bucket::open(&self.archive, RETRIES)?);
@@ -247,36 +352,36 @@ impl Destination for SharedBucket {
             self.quiet = (order.last(), order.now_ms);
         }
         let term = (order.role != Role::Follower).then_some(order.committed.term);
+        if let Some(findings) = self.maintenance.collect(&self.tip, retention) {
+            self.apply(findings);
+        }
         let is_same = !self.is_listing_due(order, term) || self.refresh(order, local, term)?;
         // Only a leader starts a timeline.
         let writes = self.ahead_since.is_none()
             && (order.role == Role::Leader || term.is_some() && self.tip.run.is_some());
         let leads = writes && order.role == Role::Leader;
-        self.maintenance.take_if(|_| !leads || !is_same || self.tip.run.is_none());
         let is_due = writes && self.is_upload_due(order);
         let has_news = self.end_index() < order.last();
         if is_due && has_news && self.upload.is_none_or(|(_, goal)| self.end_index() >= goal) {
             self.upload = Some((order.now_ms, order.last()));
         }
-        let bucket = self.bucket().clone();
-        if leads && self.maintenance.is_none() {
-            if self.tip.run.is_some() {
-                // A former leader may have died during an upload. The permissions are optional.
-                let _ = bucket.abort_uploads(&self.tip.directory);
-            }
-            self.maintenance = Some(Maintenance::new(&self.tip, self.retention_ms));
+        retention.note(self.tip.end());
+        if !leads || !is_same || self.tip.run.is_none() {
+            self.maintenance.reset();
+            (self.hole, self.last_hole) = (None, None);
+            self.losses *= u32::from(leads);
+        } else if let Some(hole) = self.hole.take() {
+            self.fill(hole, order, local);
+        } else if !order.is_final {
+            let bucket = self.bucket().clone();
+            self.maintenance.start(&bucket, &self.tip, order, retention);
         }
-        if let Some(maintenance) =
-            self.maintenance.as_mut().filter(|it| it.is_due(order) && !order.is_final)
-        {
-            maintenance.step(&bucket, &self.tip, order, keep_from)?;
-        }
-        let has_more =
-            !order.is_final && self.maintenance.as_ref().is_some_and(|it| it.is_due(order));
         Ok(Permits {
             log: is_due,
             bases: leads && is_same,
-            has_more,
+            defers_base: self.maintenance.is_aborting(),
+            has_more: self.hole.is_some(),
+            has_failed: false,
             is_late: self.has_history,
             has_new_gap: mem::take(&mut self.has_lost_base),
         })
@@ -303,8 +408,16 @@ impl Destination for SharedBucket {
         let earlier = if is_lost { LogEnd::default() } else { progress.restorable };
         progress.restorable = self.tip.restorable().unwrap_or(earlier);
         progress.seen_at_ms = self.listed.filter(|it| it.term.is_none()).map(|it| it.at_ms);
-        progress.bytes = self.maintenance.as_ref().map_or(0, Maintenance::bytes);
-        progress.retention_failure = self.maintenance.as_ref().and_then(|it| it.failure.clone());
+        progress.bytes = self.maintenance.size.bytes;
+        progress.retention_failure.clone_from(&self.maintenance.failure);
+        if self.losses >= LOSSES_MAX && progress.failure.is_none() {
+            let message = format!(
+                "the objects in {} vanish after their upload; stop what deletes them, or delete \
+                 an object that has the name of this directory or of a parent",
+                self.tip.directory
+            );
+            progress.failure = Some(message.into());
+        }
     }
 
     fn restart(&mut self, start: LogEnd) {
@@ -318,24 +431,17 @@ impl Destination for SharedBucket {
         checkpoint: Option<Checkpoint>,
     ) -> Result<(), ArchiveError> {
         let (run, start) = self.tip.run.expect("the batches follow its end");
-        let (span, bytes) =
-            Segment::of_batches(self.tip.timeline.cluster, start, batches, checkpoint);
-        let name = SegmentName { span, run };
-        unless_exists(self.bucket().put(&self.tip.directory.join(&name.encode()), &bytes))?;
+        let end = self.put(run, start, batches, checkpoint)?;
         if (start.index, self.tip.base.is_none()) == (run, true) {
             log::info!("archiving to {}", self.tip.directory);
         }
-        self.tip.run = Some((run, span.end));
-        if let Some(maintenance) = &mut self.maintenance {
-            maintenance.add_segment(&self.tip, &name, bytes.len() as u64);
-        }
+        self.tip.run = Some((run, end));
         Ok(())
     }
 
     fn anchor(&self) -> Option<Anchor> {
-        let (base, Maintenance { log_bytes, .. }) =
-            self.tip.base_of_run().zip(self.maintenance.as_ref())?;
-        Some(Anchor { end: base.end, base_bytes: base.info.bytes, log_bytes: *log_bytes })
+        let (base, log_bytes) = (self.tip.base_of_run()?, self.maintenance.size.log_bytes);
+        Some(Anchor { end: base.end, base_bytes: base.info.bytes, log_bytes })
     }
 
     fn is_newer_base(&self, end: &LogEnd) -> bool {
@@ -352,7 +458,7 @@ impl Destination for SharedBucket {
     }
 
     fn add_base(&mut self, base: Base) {
-        self.maintenance.iter_mut().for_each(|maintenance| maintenance.add_base(&base));
+        self.maintenance.add_base(&base);
         self.tip.base = Some(base);
     }
 }
