@@ -66,7 +66,7 @@ impl Range {
         ranges
     }
 
-    /// Links the parts of each directory whose ends meet. Returns them in the order of their starts.
+    /// Links the parts of each directory whose ends meet, in the order of their starts.
     fn chains(mut parts: Vec<Part>) -> Vec<Range> {
         let mut chains: Vec<Range> = Vec::new();
         // The initial member list alone has no time, and is no history.

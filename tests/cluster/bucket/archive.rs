@@ -15,9 +15,6 @@ fn ranges(bucket: &Bucket) -> String {
     succeeds(&mut bucket.command(&format!("wal ranges {ARCHIVE}")))
 }
 
-/// Makes the leader check its objects every four seconds.
-const OFTEN: &str = "--archive-retention=16s";
-
 fn is_survey(request: &Request) -> bool {
     request.query.contains_key("start-after")
 }
@@ -79,7 +76,7 @@ mod long {
     #[test]
     fn an_idle_leader_uploads_again_what_has_been_deleted() {
         let bucket = Bucket::in_memory();
-        let cluster = start(&bucket, 1, &[OFTEN]);
+        let cluster = start(&bucket, 1, &[]);
         for (keys, kind) in (1..).zip(["log-", "snapshot-", ""]) {
             run(&cluster, &format!("SET {keys} 1"));
             await_archive(&cluster);
@@ -117,7 +114,8 @@ mod long {
     #[test]
     fn objects_that_keep_vanishing_are_a_failure() {
         let bucket = Bucket::in_memory();
-        let cluster = start(&bucket, 1, &[OFTEN]);
+        // The leader checks its objects four times per period.
+        let cluster = start(&bucket, 1, &["--archive-retention=16s"]);
         await_archive(&cluster);
         let await_state =
             |word| until(word, || (cluster.node(1).status("archive") == word).then_some(()));
