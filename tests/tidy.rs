@@ -95,7 +95,8 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 21] = [
+const UNSAFE: [&str; 22] = [
+    "src/storage/disk/cache_id.rs",
     "src/storage/disk/clones.rs",
     "src/storage/disk/durable_write.rs",
     "src/values/directory.rs",

@@ -36,7 +36,7 @@ pub fn reboot(data: &Path) {
 fn has_cache_ids() -> bool {
     use kvorum::disk::{Disk as _, FileDisk};
     let id = FileDisk::open_read_only(Path::new(".")).cache_id();
-    crate::support::is_allowed(id.map(drop).ok_or_else(|| "it needs Linux 6.8".to_owned()))
+    crate::support::is_allowed(id.map(drop).ok_or_else(|| "it needs sysfs or Linux 6.8".to_owned()))
 }
 
 fn run(cluster: &Cluster, id: usize, line: &str) -> String {

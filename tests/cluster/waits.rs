@@ -153,11 +153,16 @@ mod long {
         }
         let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
         let (mut client, file) = (Resp::connect(server.address()), directory.path().join("calls"));
+        // Elsewhere, as in a container's own layer, a write is followed by its sync.
+        let kind = output_of(
+            std::process::Command::new("stat").args(["-f", "-c", "%T"]).arg(server.data()),
+        );
+        let calls = if ["ext2/ext3", "xfs", "btrfs", "tmpfs"].contains(&&*kind) { 20 } else { 40 };
         until("the log has no other work", || {
             let record = Strace::record(server.pid(), "pwrite64,pwritev2,fdatasync", &file);
             (0..20).for_each(|_| _ = ask(&mut client, "INCR n"));
             record.detach();
-            (20..30).contains(&strace::count(&file)).then_some(())
+            (calls..calls + 10).contains(&strace::count(&file)).then_some(())
         });
     }
 

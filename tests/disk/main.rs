@@ -6,6 +6,7 @@ mod collections;
 mod compaction;
 mod crash_images;
 mod export;
+mod file_systems;
 mod fixtures;
 mod formats;
 mod groups;

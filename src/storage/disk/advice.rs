@@ -13,6 +13,12 @@ pub fn is_out_of_descriptors(error: &Error) -> bool {
     error.raw_os_error().is_some_and(|code| limits.contains(&code))
 }
 
+/// Returns whether the error is ENOSPC or EDQUOT, for lack of either space or inodes.
+#[must_use]
+pub fn is_out_of_space(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
 /// Returns the remedy to append to a message about `error`.
 #[must_use]
 pub fn advice(error: &Error) -> &'static str {
@@ -22,7 +28,7 @@ pub fn advice(error: &Error) -> &'static str {
             "the file system does not support this operation: use a directory on another file \
              system"
         }
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free disk space",
+        _ if is_out_of_space(error) => "free disk space",
         ErrorKind::PermissionDenied => "give the user that runs kvorum access to it",
         ErrorKind::ReadOnlyFilesystem => "find out why the file system is mounted read-only",
         ErrorKind::NotFound

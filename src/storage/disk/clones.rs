@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, statfs};
 
-use super::fallbacks::{BTRFS, XFS};
+use super::kinds::{BTRFS, XFS};
 
 /// `FS_IOC_FIEMAP` and two flags of an extent, from linux/fiemap.h.
 const FIEMAP: u32 = 0xc020_660b;

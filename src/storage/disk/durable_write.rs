@@ -2,6 +2,9 @@
 //!
 //! A direct write and `fdatasync` are two operations for a device with a write cache. With
 //! `RWF_DSYNC`, the kernel sends one write with the flag FUA if the device has it.
+//!
+//! Only a [local](super::kinds::is_local) file system may get that flag. With direct I/O, FUSE,
+//! virtiofs and 9p accept it, and may return without a sync.
 
 use std::fs::File;
 use std::io;

@@ -7,17 +7,12 @@ use std::path::Path;
 use std::sync::Once;
 
 use rustix::fs::{
-    FsWord, IFlags, OFlags, fcntl_getfl, fcntl_setfl, fstatfs, ioctl_getflags, ioctl_setflags,
+    IFlags, OFlags, fcntl_getfl, fcntl_setfl, fstatfs, ioctl_getflags, ioctl_setflags,
 };
 use rustix::io::Errno;
 
 use super::BLOCK_BYTES;
-
-/// `BTRFS_SUPER_MAGIC` of statfs(2).
-pub(super) const BTRFS: FsWord = 0x9123_683e;
-
-/// `XFS_SUPER_MAGIC` of statfs(2).
-pub(super) const XFS: FsWord = 0x5846_5342;
+use super::kinds::BTRFS;
 
 /// Returns whether the error means that the file system does not support the operation.
 pub(super) fn is_unknown_operation(error: &io::Error) -> bool {

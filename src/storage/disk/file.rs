@@ -8,19 +8,19 @@ use std::sync::{OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{
-    Advice, AtFlags, CWD, FallocateFlags, OFlags, StatxFlags, fadvise, fallocate, fcntl_getfl,
-    fcntl_setfl, statx,
-};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl, fcntl_setfl};
 
 use kvorum_values::{Damage, ValueFiles};
 
+use super::cache_id::cache_id;
 use super::clones;
 use super::durable_write::write_durably;
 use super::fallbacks::{
     disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
     sync_directory, write_all,
 };
+use super::inodes::Inodes;
+use super::kinds::is_local;
 use super::shrink::shrink;
 use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, Throttle, advice};
 
@@ -30,13 +30,11 @@ const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// With less free space, a removed file is freed at once.
 const AMPLE_FREE_BYTES: u64 = 1 << 30;
 
-/// `STATX_MNT_ID_UNIQUE` of Linux 6.8. Earlier kernels give a new mount the ID of a former one.
-const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
-
 /// A data directory, opened either exclusively or read-only.
 pub struct FileDisk {
     directory: PathBuf,
     access: Access,
+    inodes: Inodes,
     /// See [`Disk::report_damage`].
     pub value_files: OnceLock<Weak<ValueFiles>>,
 }
@@ -118,8 +116,12 @@ impl FileDisk {
         if !fs::symlink_metadata(&path).is_ok_and(is_own) {
             return Err(locked());
         }
-        let access = Access::Exclusive { _lock: lock, direct_io };
-        Ok(FileDisk { directory: directory.to_owned(), value_files: OnceLock::new(), access })
+        Ok(FileDisk::new(directory, Access::Exclusive { _lock: lock, direct_io }))
+    }
+
+    fn new(directory: &Path, access: Access) -> FileDisk {
+        let (inodes, value_files) = Default::default();
+        FileDisk { directory: directory.to_owned(), access, inodes, value_files }
     }
 
     /// Like [`open`](FileDisk::open), but waits up to two seconds for the lock. A former process
@@ -149,11 +151,7 @@ impl FileDisk {
     /// another process may be writing them.
     #[must_use]
     pub fn open_read_only(directory: &Path) -> FileDisk {
-        FileDisk {
-            directory: directory.to_owned(),
-            value_files: OnceLock::new(),
-            access: Access::ReadOnly,
-        }
+        FileDisk::new(directory, Access::ReadOnly)
     }
 
     /// Opens a stopped node's directory read-only, and prevents a node from starting there.
@@ -182,11 +180,7 @@ impl FileDisk {
             Some(Err(TryLockError::Error(source))) => return Err(io("lock")(source)),
             Some(Ok(())) | None => lock,
         };
-        Ok(FileDisk {
-            directory: directory.to_owned(),
-            value_files: OnceLock::new(),
-            access: Access::Stopped { lock },
-        })
+        Ok(FileDisk::new(directory, Access::Stopped { lock }))
     }
 
     fn direct_io(&self) -> io::Result<bool> {
@@ -218,12 +212,7 @@ impl Disk for FileDisk {
     }
 
     fn cache_id(&self) -> Option<String> {
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let mask = UNIQUE_MOUNT_ID | StatxFlags::INO;
-        let found = statx(CWD, &self.directory, AtFlags::empty(), mask).ok()?;
-        // A copy of the directory has another inode.
-        (found.stx_mask & mask.bits() == mask.bits())
-            .then(|| format!("{} {} {}", boot.trim(), found.stx_mnt_id, found.stx_ino))
+        cache_id(&self.directory)
     }
 
     fn report_damage(&self, damage: &Damage) {
@@ -264,7 +253,7 @@ impl Disk for FileDisk {
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.direct_io()?;
-        let file = options().create(true).truncate(true).open(self.path(name))?;
+        let file = self.inodes.create(&self.directory, &self.path(name))?;
         file.write_all_at(bytes, 0)?;
         file.sync_all()
     }
@@ -272,7 +261,7 @@ impl Disk for FileDisk {
     fn create_zeroed(&self, name: &str, bytes: u64) -> io::Result<Box<dyn DiskFile>> {
         let direct_io = self.direct_io()?;
         let path = self.path(name);
-        let file = options().create(true).truncate(true).open(&path)?;
+        let file = self.inodes.create(&self.directory, &path)?;
         if bytes > 0 {
             disable_copy_on_write(&file);
         }
@@ -316,18 +305,24 @@ impl Disk for FileDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.direct_io()?;
-        fs::rename(self.path(from), self.path(to))
+        fs::rename(self.path(from), self.path(to))?;
+        // It may have replaced a file.
+        if self.inodes.is_short() {
+            self.reserve_inodes();
+        }
+        Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.direct_io()?;
-        fs::remove_file(self.path(name))
+        self.inodes.remove(&self.directory, &self.path(name))
     }
 
     fn remove_gradually(&self, name: &str, throttle: &Throttle) -> io::Result<()> {
         let may_wait =
             || throttle.is_on() && self.free_bytes().is_ok_and(|free| free >= AMPLE_FREE_BYTES);
-        let file = may_wait().then(|| options().open(self.path(name)));
+        // The reserve cannot take the inode of an open file.
+        let file = (may_wait() && !self.inodes.is_short()).then(|| options().open(self.path(name)));
         self.remove(name)?;
         if let Some(Ok(file)) = file {
             // A power failure must not bring back the name with a truncated file.
@@ -345,48 +340,63 @@ impl Disk for FileDisk {
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
+    fn reserve_inodes(&self) -> bool {
+        self.direct_io().is_err() || self.inodes.fill(&self.directory)
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         self.direct_io()?;
         sync_directory(&self.directory)
     }
 }
 
-impl DiskFile for File {
+/// A file that is open for writing.
+struct Writable {
+    file: File,
+    is_local: bool,
+}
+
+impl DiskFile for Writable {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        write_all(self, bytes, offset)
+        write_all(&self.file, bytes, offset)
     }
 
     fn write_durably_at(&self, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-        write_durably(self, bytes, offset)
+        match self.is_local {
+            true => write_durably(&self.file, bytes, offset),
+            false => self.write_at(offset, bytes).map(|()| false),
+        }
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        Ok(fallocate(self, FallocateFlags::empty(), 0, bytes)?)
+        Ok(fallocate(&self.file, FallocateFlags::empty(), 0, bytes)?)
     }
 
     fn allocate(&self, bytes: u64) {
-        _ = fallocate(self, FallocateFlags::KEEP_SIZE, 0, bytes);
+        _ = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes);
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
-        self.set_len(bytes)
+        self.file.set_len(bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.file.sync_data()
     }
 
     fn use_page_cache(&self) {
         // After a failure, the writes are only slower.
-        _ = fcntl_getfl(self).and_then(|flags| fcntl_setfl(self, flags - OFlags::DIRECT));
+        _ = fcntl_getfl(&self.file)
+            .and_then(|flags| fcntl_setfl(&self.file, flags - OFlags::DIRECT));
     }
 
     fn evict(&self, bytes: u64) {
-        _ = std::num::NonZero::new(bytes).map(|it| fadvise(self, 0, Some(it), Advice::DontNeed));
+        _ = std::num::NonZero::new(bytes)
+            .map(|it| fadvise(&self.file, 0, Some(it), Advice::DontNeed));
     }
 
     fn is_at(&self, path: &Path) -> Option<bool> {
-        let own = self.metadata().ok()?;
+        let own = self.file.metadata().ok()?;
         match fs::symlink_metadata(path) {
             Ok(named) => Some((named.dev(), named.ino()) == (own.dev(), own.ino())),
             Err(error) => match error.kind() {
@@ -419,11 +429,12 @@ impl ReadFile for File {
 
 fn writable(path: &Path, file: File, direct_io: bool) -> io::Result<Box<dyn DiskFile>> {
     let direct = if direct_io { open_direct(path, &mut options())? } else { None };
-    Ok(Box::new(direct.unwrap_or(file)))
+    let file = direct.unwrap_or(file);
+    Ok(Box::new(Writable { is_local: is_local(&file), file }))
 }
 
 /// Returns options that create files with mode 0600 and refuse to follow symbolic links.
-fn options() -> OpenOptions {
+pub(super) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600).custom_flags(flags(OFlags::NOFOLLOW));
     options

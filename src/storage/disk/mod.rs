@@ -10,10 +10,13 @@
 
 mod advice;
 mod aligned;
+mod cache_id;
 mod clones;
 mod durable_write;
 mod fallbacks;
 mod file;
+mod inodes;
+mod kinds;
 mod map;
 mod shrink;
 mod single;
@@ -22,7 +25,7 @@ mod throttle;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use advice::{advice, is_out_of_descriptors};
+pub use advice::{advice, is_out_of_descriptors, is_out_of_space};
 pub use aligned::AlignedBuffer;
 pub use clones::{may_have_clones, shared_bytes};
 pub use fallbacks::{is_locking_unsupported, sync_directory};
@@ -37,6 +40,15 @@ pub const BLOCK_BYTES: usize = 4096;
 
 /// See [`Disk::preserve`].
 pub const PRESERVED_NAME: &str = "before-repair";
+
+/// The start of the name of a file of [`Disk::reserve_inodes`].
+const INODE_PREFIX: &str = ".reserved-inode-";
+
+/// Whether a name is that of a file of [`Disk::reserve_inodes`].
+#[must_use]
+pub fn is_reserved_inode(name: &str) -> bool {
+    name.starts_with(INODE_PREFIX)
+}
 
 /// A directory of files. Shared with the thread that prepares segments.
 pub trait Disk: Send + Sync {
@@ -125,6 +137,12 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// The file system does not report its free space.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// Reserves some inodes, which new files use once the file system has no others. Returns false
+    /// if it has none, and half of the reserve is used.
+    fn reserve_inodes(&self) -> bool {
+        true
+    }
 
     /// Makes all file creations, renames and removals durable.
     ///

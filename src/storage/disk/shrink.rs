@@ -11,19 +11,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Instant;
 
 use libc::c_int;
-use rustix::fs::{FsWord, fstatfs};
 
 use super::Throttle;
-use super::fallbacks::{BTRFS, XFS};
+use super::kinds::is_local;
 
 /// The size of the first steps. It is added again every [`STEP_GROWTH_SECONDS`], so that a huge
 /// file or a slow disk takes seconds and not hours.
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_GROWTH_SECONDS: u64 = 2;
-
-/// ext4, XFS and btrfs, as in statfs(2). On a network or stacked file system, a lease does not
-/// prove that a file has no readers.
-const LOCAL_FILE_SYSTEMS: [FsWord; 3] = [0xef53, XFS, BTRFS];
 
 /// Truncates a durably unlinked file in synced steps, while `may_continue`. Leaves the file
 /// unchanged if it has another link, or if any process has it open or mapped.
@@ -33,8 +28,7 @@ pub(super) fn shrink(
     mut may_continue: impl FnMut() -> bool,
 ) -> io::Result<()> {
     let metadata = file.metadata()?;
-    let is_local = LOCAL_FILE_SYSTEMS.contains(&fstatfs(file)?.f_type);
-    if metadata.nlink() > 0 || !is_local || !take_lease(file) {
+    if metadata.nlink() > 0 || !is_local(file) || !take_lease(file) {
         return Ok(());
     }
     let (began, mut bytes) = (Instant::now(), metadata.len());
@@ -49,14 +43,14 @@ pub(super) fn shrink(
 
 /// Takes a write lease, which the kernel grants only if the file is not otherwise open or mapped. A
 /// later `open`, such as one through /proc, waits until `file` is closed.
-fn take_lease(file: &File) -> bool {
+pub(super) fn take_lease(file: &File) -> bool {
     // Such an `open` also sends a signal. SIGIO would end the process, but SIGURG is ignored.
     fcntl(file, Command::SetSignal, libc::SIGURG) == 0
         && fcntl(file, Command::SetLease, libc::F_WRLCK) == 0
 }
 
 /// Whether no `open` waits for the lease.
-fn has_lease(file: &File) -> bool {
+pub(super) fn has_lease(file: &File) -> bool {
     fcntl(file, Command::GetLease, 0) == libc::F_WRLCK
 }
 
@@ -104,7 +98,7 @@ mod tests {
         let (file, ()) = unlinked(|_| ());
         let mut steps = 0..2;
         let bytes = bytes_after_shrink(&file, || steps.next().is_some());
-        if LOCAL_FILE_SYSTEMS.contains(&fstatfs(&file).unwrap().f_type) {
+        if is_local(&file) {
             assert!(STEP_BYTES < bytes && bytes < BYTES, "{bytes}");
             assert!(bytes_after_shrink(&file, || true) <= STEP_BYTES);
         } else {
