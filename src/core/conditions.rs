@@ -308,7 +308,7 @@ impl Condition {
             // The disk limit is 0 meanwhile, which has its own consequences.
             Condition::NoInodes => Row {
                 name: "no_inodes",
-                problem: "the file system has no inodes left, so no snapshot can be written",
+                problem: "the file system has no inodes left",
                 remedy: "delete the files of other programs; see df -i",
                 is_fit: true,
                 serves: Serves::Deletions,

@@ -194,6 +194,7 @@ pub(crate) fn is_old_copy(data: &Path) -> bool {
 pub(crate) fn is_node_file(name: &str) -> bool {
     name.starts_with(SEGMENT_PREFIX)
         || snapshot::is_named(name.trim_end_matches(".damaged"))
+        || kvorum_storage::is_auxiliary(name)
         || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
 }
 

@@ -158,7 +158,7 @@ impl Budget {
             false => usage.data > scale(full.data_max, 15, 16) && best.data_max > full.data_max,
         };
         let shares = if usage.prefers_incremental || needs_incremental { best } else { full };
-        // Without an inode, no snapshot can be written.
+        // The reserved inodes are for deletions, and for the snapshots that free their space.
         let lacks_inodes = volumes.lack_inodes();
         let data_max = if lacks_inodes { 0 } else { best.data_max };
         Budget { data_max, shared_data_max: best.shared_data_max, ..shares }

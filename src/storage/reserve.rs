@@ -7,6 +7,8 @@
 //! A snapshot that uses the reserve refills it with the space of its predecessor. If that is small
 //! or missing, the snapshot must leave a *remainder*. Otherwise no later snapshot would fit, even
 //! of an empty store. The log that it replaces does not count, because segments may be recycled.
+//!
+//! New files also need [inodes](Disk::reserve_inodes), which are reserved along with the space.
 
 use std::io;
 
@@ -23,7 +25,7 @@ const RESERVED_PART: u64 = 8;
 const SMALL_BYTES: u64 = 8 << 20;
 
 /// The reserve leaves this much space for small files.
-const LEFT_BYTES: u64 = 64 << 10;
+pub(crate) const LEFT_BYTES: u64 = 64 << 10;
 
 /// The snapshot of a nearly empty store takes at most this much. It may use the last space.
 const EMPTY_BYTES: u64 = 128 << 10;
@@ -56,6 +58,7 @@ fn size(disk: &dyn Disk) -> u64 {
 /// Changes the size of the reserve, as far as the free space allows. Leaves `claimed_bytes` free
 /// for the rest of a snapshot, which not every file system can allocate at once.
 pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
+    disk.reserve_inodes();
     // Removing blocks that a copy shares would free nothing.
     if !disk.unshare(RESERVE_NAME) {
         disk.remove(RESERVE_NAME)?;

@@ -289,7 +289,7 @@ fn verify_distinguishes_a_torn_tail_from_damage() {
     let mut end = LogEnd::default();
     writer.stage(Lsn(1), &vote());
     for lsn in 2..5 {
-        writer.stage(Lsn(lsn), &set(&mut end, 100));
+        writer.stage(Lsn(lsn), &set(&mut end, 1000));
         writer.write().unwrap();
         writer.sync().unwrap();
     }
@@ -297,8 +297,12 @@ fn verify_distinguishes_a_torn_tail_from_damage() {
     let path = temp.path().join("segment-0000000000000001.log");
     let file = std::fs::File::options().write(true).open(path).unwrap();
     let flip = |offset: u64| file.write_all_at(&[0xee], offset).unwrap();
-    // In the last group, no later record proves that the data was durable.
+    // No crash leaves a wrong byte in a sector that was written.
     flip(12288 + 150);
+    let error = wal::verify(temp.path(), &mut Vec::new()).err().unwrap();
+    assert!(matches!(error, WalError::Corrupt { offset: 12288, .. }), "{error}");
+    // It can leave a sector unwritten.
+    file.write_all_at(&[0; 512], 12288 + 512).unwrap();
     let mut text = Vec::new();
     let summary = wal::verify(temp.path(), &mut text).unwrap();
     assert_eq!((summary.last_lsn, summary.tail.offset), (Lsn(3), 12288));
@@ -311,6 +315,23 @@ fn verify_distinguishes_a_torn_tail_from_damage() {
     let mut text = Vec::new();
     assert!(wal::dump(temp.path(), &mut text).is_err());
     assert!(text.starts_with(b"segment-"), "what stands before the damage is shown");
+}
+
+#[test]
+fn verify_reports_a_missing_start_unless_a_snapshot_covers_it() {
+    let temp = tempfile::tempdir().unwrap();
+    let (mut writer, _, _) = open(temp.path(), false);
+    let mut end = LogEnd::default();
+    writer.stage(Lsn(1), &vote());
+    (2..10).for_each(|lsn| writer.stage(Lsn(lsn), &set(&mut end, 200_000)));
+    writer.close().unwrap();
+    std::fs::remove_file(temp.path().join(wal::segment_name(1))).unwrap();
+    let verify = || wal::verify(temp.path(), &mut Vec::new());
+    std::assert_matches!(verify(), Err(WalError::Missing { .. }));
+    wal::dump(temp.path(), &mut Vec::new()).unwrap();
+    std::fs::write(temp.path().join(kvorum::storage::snapshot::snapshot_name(end.index)), "")
+        .unwrap();
+    verify().unwrap();
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn note_damage(salvaged: &Salvaged, notes: &mut Vec<String>) {
     }
     if let Some(torn) = &salvaged.torn {
         notes.push(format!(
-            "truncated: {} has an unfinished write at offset {} ({}), which was never acknowledged",
+            "truncated: {} has an interrupted or damaged write at offset {} ({})",
             torn.path.display(),
             torn.offset,
             torn.fault

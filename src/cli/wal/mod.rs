@@ -58,9 +58,9 @@ pub(super) enum WalCommand {
     },
     /// Verify the checksums and print a summary
     ///
-    /// If the log is damaged, reports the file, offset and index, and exits with code 1. A torn
-    /// record at the end was never acknowledged, and does not count as damage. For an archive,
-    /// checks every file and prints the ranges.
+    /// If the log is damaged, or a segment or the snapshot before it is missing, reports the file
+    /// and exits with code 1. An incomplete record at the end that a crash can explain is shown as
+    /// torn. For an archive, checks every file and prints the ranges.
     Verify {
         #[command(flatten)]
         json: JsonFlag,

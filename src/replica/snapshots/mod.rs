@@ -30,8 +30,8 @@ use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, STRAY_BYTES_MAX};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_storage::disk::is_out_of_space;
 use kvorum_storage::snapshot::{SnapshotError, SnapshotInfo};
-use kvorum_storage::wal::is_out_of_space;
 use kvorum_storage::{SnapshotDone, SnapshotJob};
 
 use catch_up::CatchUp;

@@ -137,6 +137,12 @@ pub fn list(disk: &dyn Disk) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     Ok(found)
 }
 
+/// Returns the index in the name of the newest snapshot, or 0.
+pub(crate) fn newest_index(disk: &dyn Disk) -> io::Result<LogIndex> {
+    let indexes = disk.list()?.into_iter().filter_map(|it| snapshot_index(&it).or(keys_index(&it)));
+    Ok(indexes.max().unwrap_or_default())
+}
+
 /// Opens a file as a full snapshot. The name of a full one also finds an incremental one.
 fn open(disk: &dyn Disk, name: &str) -> Result<Box<dyn ReadFile>, SnapshotError> {
     match (disk.open_to_read(name), snapshot_index(name).map(keys_name)) {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_core::ReplayError;
 use kvorum_core::state::consul::{Registration, Update};
 use kvorum_protocol::command::{Call, Reason};
 use kvorum_protocol::limits::CONSUL;
@@ -16,10 +17,11 @@ use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, Lsn, NodeId, Op, Te
 use super::error::{Fault, WalError};
 use super::identity::IDENTITY_NAME;
 use super::layout::{RecordHeader, SegmentHeader, segment_name};
-use super::reader::{ReadLog, VisitError, Visitor, list, read_identity, read_segments};
+use super::reader::{ReadLog, VisitError, Visitor, io_error, list, read_identity, read_segments};
 use super::record::{RecordView, repeats};
 use super::scan::FoundRecord;
 use crate::disk::{BLOCK_BYTES, Disk, FileDisk};
+use crate::snapshot;
 
 /// Longer keys and values are shortened to this many bytes.
 const SHOWN_BYTES: usize = 64;
@@ -62,8 +64,8 @@ pub struct Tail {
     pub path: PathBuf,
     /// Where in it the log ends.
     pub offset: u64,
-    /// The fault of a torn record at the end, if any. Such a record was never acknowledged: a crash
-    /// interrupted its write, or the write is in progress. Recovery truncates it.
+    /// The fault of an incomplete record at the end, if any. Its write is in progress, or was
+    /// interrupted by a crash, or it is damaged in a way that looks the same. Recovery truncates it.
     pub torn: Option<Fault>,
 }
 
@@ -84,10 +86,9 @@ impl fmt::Display for Summary {
         )?;
         match self.tail.torn {
             None => Ok(()),
-            Some(fault) => write!(
-                f,
-                " torn ({fault}; never acknowledged: left by a crash, or being written now)"
-            ),
+            Some(fault) => {
+                write!(f, " torn ({fault}; being written now, interrupted by a crash, or damaged)")
+            }
         }
     }
 }
@@ -115,7 +116,7 @@ fn print_all(directory: &Path, mut dumper: Dumper<'_>) -> Result<Summary, WalErr
         Err(error @ WalError::Output { .. }) => return Err(error),
         // The read may just have raced with the node that writes this log.
         Err(_) => {
-            let summary = read_with_retries(directory)?;
+            let summary = read_with_retries(directory, false)?;
             let note = "the log changed while it was read, so the output above is incomplete";
             dumper.line(&note)?;
             summary
@@ -132,18 +133,18 @@ fn output_error(source: io::Error) -> WalError {
 /// Checks every byte of the log in `directory`, and prints the summary.
 ///
 /// # Errors
-/// The log is damaged or unreadable.
+/// The log is damaged or unreadable, or the snapshot that it continues is missing.
 pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<Summary, WalError> {
-    let summary = read_with_retries(directory)?;
+    let summary = read_with_retries(directory, true)?;
     writeln!(out, "{summary}").map_err(output_error)?;
     Ok(summary)
 }
 
-fn read_with_retries(directory: &Path) -> Result<Summary, WalError> {
+fn read_with_retries(directory: &Path, needs_snapshot: bool) -> Result<Summary, WalError> {
     let mut looks_left = READ_ATTEMPTS;
     loop {
         looks_left -= 1;
-        match look(directory, &mut Dumper::default()) {
+        match look(directory, &mut Dumper { needs_snapshot, ..Dumper::default() }) {
             Err(_) if looks_left > 0 => {}
             outcome => return outcome,
         }
@@ -158,9 +159,11 @@ fn look(directory: &Path, dumper: &mut Dumper<'_>) -> Result<Summary, WalError> 
         return Err(WalError::NoLog { directory: directory.to_owned() });
     }
     let identity = identity.ok_or_else(|| WalError::Missing { path: disk.path(IDENTITY_NAME) })?;
-    // Do not check that a snapshot covers the entries before the first segment.
-    let everything = LogIndex(u64::MAX);
-    let log = read_segments(&disk, &identity, &files.sequences, everything, dumper)?;
+    dumper.snapshot_index = match dumper.needs_snapshot {
+        true => snapshot::newest_index(&disk).map_err(|it| io_error(&disk, "list", "", it))?,
+        false => LogIndex(u64::MAX),
+    };
+    let log = read_segments(&disk, &identity, &files.sequences, dumper.snapshot_index, dumper)?;
     Ok(summary(&disk, &log, &dumper.count))
 }
 
@@ -179,9 +182,9 @@ fn summary(disk: &FileDisk, log: &ReadLog, count: &Count) -> Summary {
         last_term: state.end.term,
         commit: last.position.commit,
         tail: Tail {
-            path: disk.path(&segment_name(last.sequence)),
+            path: disk.path(&segment_name(last.header.sequence)),
             offset: last.end as u64,
-            torn: (!last.torn_blocks.is_empty()).then_some(last.stop.fault),
+            torn: (!last.torn.blocks.is_empty()).then_some(last.stop.fault),
         },
     }
 }
@@ -199,6 +202,9 @@ struct Dumper<'a> {
     out: Option<&'a mut dyn Write>,
     /// Whether the entries of batches are printed.
     entries: bool,
+    /// Whether a snapshot must cover the entries that the log lacks, and the index that it covers.
+    needs_snapshot: bool,
+    snapshot_index: LogIndex,
     count: Count,
     /// The index of the last entry before the next record.
     last_index: LogIndex,
@@ -250,6 +256,9 @@ impl Visitor for Dumper<'_> {
                 self.count.batches += 1;
                 self.count.entries += if is_gap(bytes) { 0 } else { u64::from(header.count) };
                 self.last_index = header.last_index();
+            }
+            RecordView::Install { end } if end.index > self.snapshot_index => {
+                return Err(VisitError::Replay(ReplayError::SnapshotMissing(end.index)));
             }
             RecordView::Truncate { end } | RecordView::Install { end } => {
                 self.last_index = end.index;

@@ -271,6 +271,7 @@ impl WalError {
                 "use the kvorum release that wrote it".into()
             }
             WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => replace(),
+            WalError::Missing { .. } => format!("put it back if you have it; {RESTORE}"),
             _ => RESTORE.into(),
         }
     }

@@ -5,7 +5,7 @@ use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, NodeId, Term};
 
 use super::identity::Identity;
 use super::state::LogState;
-use crate::disk::BLOCK_BYTES;
+use crate::disk::{AlignedBuffer, BLOCK_BYTES};
 
 /// The version of the format that this program writes; it reads no other.
 pub const FORMAT_VERSION: u32 = 1;
@@ -21,6 +21,7 @@ pub const RECORD_ALIGNMENT: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"KVORUMLG";
 const SEGMENT_FIELDS_BYTES: usize = 128;
+const SEAL_MAGIC: [u8; 8] = *b"KVSEALED";
 const RECORD_MAGIC: u32 = u32::from_le_bytes(*b"KVR1");
 
 /// Set on the last record of a group: the next one starts at the next block. No other flag has a
@@ -124,6 +125,27 @@ impl SegmentHeader {
         bytes
     }
 
+    /// Encodes the header block. A `seal` states that the log continues in the next segment, and is
+    /// the `crc` of the last record before that.
+    #[must_use]
+    pub fn block(&self, seal: Option<u32>) -> AlignedBuffer {
+        let mut block = AlignedBuffer::new();
+        block.extend_from_slice(&self.encode());
+        if let Some(chain) = seal {
+            block.extend_from_slice(&SEAL_MAGIC);
+            block.extend_from_slice(&chain.to_le_bytes());
+        }
+        block.pad_to(SEGMENT_HEADER_BYTES);
+        block
+    }
+
+    /// Returns the [seal](SegmentHeader::block) of a segment file, if it has one.
+    #[must_use]
+    pub fn seal(segment: &[u8]) -> Option<u32> {
+        let chain = segment.get(SEGMENT_FIELDS_BYTES..)?.strip_prefix(&SEAL_MAGIC)?;
+        Some(u32::from_le_bytes(*chain.first_chunk()?))
+    }
+
     /// Reads the start of a segment file.
     #[must_use]
     pub fn decode(segment: &[u8]) -> HeaderBlock {
@@ -189,6 +211,8 @@ pub struct RecordHeader {
     pub kind: u8,
     /// [`FLAG_END_OF_GROUP`] or 0.
     pub flags: u8,
+    /// Whether the segment had only zeros from this record's group on, when that was written.
+    pub is_over_zeros: bool,
     /// The incarnation of the node's data.
     pub incarnation: u64,
     /// Sequence number of the segment.
@@ -221,6 +245,7 @@ impl RecordHeader {
         put_u32(&mut bytes, 16, self.body_crc);
         bytes[20] = self.kind;
         bytes[21] = self.flags;
+        bytes[22] = self.is_over_zeros.into();
         put_u64(&mut bytes, 24, self.incarnation);
         put_u64(&mut bytes, 32, self.segment);
         put_u64(&mut bytes, 40, self.lsn.0);
@@ -251,6 +276,7 @@ impl RecordHeader {
             body_crc: u32_at(bytes, 16),
             kind: bytes[20],
             flags: bytes[21],
+            is_over_zeros: bytes[22] == 1,
             incarnation: u64_at(bytes, 24),
             segment: u64_at(bytes, 32),
             lsn: Lsn(u64_at(bytes, 40)),
@@ -260,8 +286,20 @@ impl RecordHeader {
         Ok((header, crc))
     }
 
-    /// Returns whether the block starts with a record header of this segment, even a torn one.
+    /// Returns whether the bytes of an invalid header have either the fields of this segment, or
+    /// those of a successor of the record `lsn`. Earlier contents of the file have neither.
     #[must_use]
+    pub fn resembles(bytes: &[u8], owner: &SegmentHeader, prev: u32, lsn: Lsn) -> bool {
+        let Some(bytes) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else { return false };
+        // A state record repeats the number. Zeros must not pass for the first record.
+        let follows = (lsn.0.max(1)..=lsn.next().0).contains(&u64_at(bytes, 40));
+        (u64_at(bytes, 24), u64_at(bytes, 32)) == (owner.identity.incarnation, owner.sequence)
+            || follows && u32_at(bytes, 8) == prev
+    }
+
+    /// Returns whether the bytes start with a record header of this segment, even a torn one.
+    #[must_use]
+    #[inline]
     pub fn claims(bytes: &[u8], incarnation: u64, segment: u64) -> bool {
         bytes.len() >= RECORD_HEADER_BYTES
             && u32_at(bytes, 0) == RECORD_MAGIC
@@ -356,6 +394,7 @@ mod tests {
             body_crc: 3,
             kind: 4,
             flags: FLAG_END_OF_GROUP,
+            is_over_zeros: true,
             incarnation: 5,
             segment: 6,
             lsn: Lsn(7),

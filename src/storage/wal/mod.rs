@@ -15,12 +15,10 @@
 //!   [`Writer::room`] reports it before any data is lost.
 //!
 //! # Caveats
-//! - Corruption of the last synced group looks like a torn write until another record follows it.
-//!   To close this gap, [`Writer::maintain`] appends a *mark* record after one idle second, as do
-//!   [`Writer::close`] and recovery. A mark follows only synced records, so with `--fsync never`
-//!   the gap can stay open for long.
-//! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
-//!   detect this.
+//! Corruption of the last synced group can look like a torn write until another record follows it.
+//! Recovery then keeps its bytes in a file. To close this gap, [`Writer::maintain`] appends a *mark*
+//! record after one idle second, as do [`Writer::close`] and recovery. A mark follows only synced
+//! records, so with `--fsync never` the gap can stay open for long.
 
 mod dump;
 mod error;
@@ -37,6 +35,7 @@ mod scan;
 mod sealed;
 mod spare;
 mod state;
+mod tail;
 mod writer;
 mod zeros;
 
@@ -56,7 +55,7 @@ pub use repair::{Repair, diagnose, last_entry};
 pub(crate) use salvage::agrees_with;
 pub use salvage::{Remainder, Salvaged, continues_from, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
-pub use writer::is_out_of_space;
+pub(crate) use tail::CUT_PREFIX;
 pub use writer::{SyncJob, Writer};
 
 use kvorum_protocol::ClusterId;

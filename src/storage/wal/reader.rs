@@ -9,15 +9,14 @@ use kvorum_protocol::{LogIndex, Lsn};
 
 use super::error::{Fault, RecordDefect, WalError};
 use super::identity::{self, IDENTITY_NAME, IDENTITY_TMP_NAME, Identity};
-use super::layout::{
-    FileName, HeaderBlock, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name,
-};
+use super::layout::{FileName, HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use super::record::RecordView;
 use super::repair::REPAIR_TMP_NAME;
 use super::scan::{FoundRecord, InvalidRecord, Next, Position, SegmentScan, Stop};
 use super::sealed::SealedSegments;
 use super::spare::SPARE_TMP_NAME;
-use crate::disk::{BLOCK_BYTES, Contents, Disk};
+use super::tail::Remains;
+use crate::disk::{Contents, Disk};
 
 pub(super) struct Files {
     /// The sequence numbers of the segments, sorted. `list` also checks them for gaps.
@@ -129,15 +128,16 @@ pub(super) struct ReadLog {
     pub unsynced: Option<LastSegment>,
     /// Prepared and not used: sequence numbers and lengths.
     pub spares: Vec<(u64, u64)>,
-    /// The blocks of the first spare that an early start has left, which must be wiped.
-    pub abandoned_blocks: Vec<usize>,
+    /// What an early start has left in the first spare, including its header block.
+    pub abandoned: Remains,
+    /// The segments before the last one that have no seal, each with the one that it needs.
+    pub unsealed: Vec<(SegmentHeader, u32)>,
     pub bytes: u64,
 }
 
 pub(super) struct LastSegment {
-    pub sequence: u64,
-    /// The size in the segment header. It exceeds the file size if the file was truncated.
-    pub bytes: u64,
+    /// Its `segment_bytes` exceeds the file size if the file was truncated.
+    pub header: SegmentHeader,
     pub contents: Contents,
     /// The state at the end of the log.
     pub position: Position,
@@ -147,8 +147,10 @@ pub(super) struct LastSegment {
     pub synced: usize,
     /// Where and why reading stopped.
     pub stop: Stop,
-    /// Offsets of blocks after the end that look like records.
-    pub torn_blocks: Vec<usize>,
+    /// The traces of records after the end.
+    pub torn: Remains,
+    /// Whether the log continues in the next segment.
+    is_sealed: bool,
     pub ends_with_mark: bool,
     /// The lowest end of the log within the segment.
     lowest_end: LogIndex,
@@ -203,7 +205,7 @@ fn read_with(reader: &mut Reader<'_>, sequences: &[u64]) -> Result<ReadLog, WalE
         Ok(())
     })?;
     match reader.log.take() {
-        Some(log) => Ok(log),
+        Some(log) => reader.check_end(&log).map(|()| log),
         // The header of the first segment is durable before the identity is.
         None => {
             let first = sequences.first().copied().unwrap_or(1);
@@ -277,7 +279,7 @@ impl<'a> Reader<'a> {
         }
         let follows = |log: &ReadLog| Position::at_start_of(&header) == log.last.position;
         if header.is_early
-            && self.log.as_ref().is_some_and(|log| !follows(log))
+            && self.log.as_ref().is_some_and(|log| !follows(log) && !log.last.is_sealed)
             && is_spare(&contents, self.identity, sequence)
         {
             return self.unused(sequence, &contents);
@@ -290,6 +292,23 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Checks that the log has not lost its last segments.
+    fn check_end(&self, log: &ReadLog) -> Result<(), WalError> {
+        let next = log.last.header.sequence.saturating_add(1);
+        let name = segment_name(next);
+        if !log.last.is_sealed {
+            Ok(())
+        } else if log.spares.is_empty() {
+            // A running node may have created it since the directory was listed.
+            let opened = self.disk.open_to_read(&name);
+            opened.map(drop).map_err(|_| WalError::Missing { path: self.disk.path(&name) })
+        } else {
+            let (lsn, index) = (log.last.stop.lsn, log.last.stop.index);
+            let (path, fault) = (self.disk.path(&name), Fault::SegmentHeader);
+            Err(WalError::Corrupt { path, offset: 0, lsn, index, fault })
+        }
+    }
+
     /// Returns whether all later segments are unused.
     fn is_last(&self, sequence: u64, later_segments: usize) -> bool {
         (sequence + 1..).take(later_segments).all(|next| {
@@ -300,13 +319,15 @@ impl<'a> Reader<'a> {
 
     /// Records a spare segment. No segment in use may follow it.
     fn unused(&mut self, sequence: u64, contents: &Contents) -> Result<(), WalError> {
-        let blocks = unsynced_blocks(contents, self.identity, sequence);
-        let Some((log, blocks)) = self.log.as_mut().zip(blocks) else {
+        let remains = unsynced_remains(contents, self.identity, sequence);
+        let Some((log, mut remains)) = self.log.as_mut().zip(remains) else {
             return Err(self.corrupt(sequence, 0, Fault::SegmentHeader));
         };
         if log.spares.is_empty() {
-            let has_header = SegmentHeader::decode(contents) != HeaderBlock::Unused;
-            log.abandoned_blocks = has_header.then_some(0).into_iter().chain(blocks).collect();
+            if SegmentHeader::decode(contents) != HeaderBlock::Unused {
+                remains.blocks.insert(0, 0);
+            }
+            log.abandoned = remains;
         }
         log.spares.push((sequence, contents.len() as u64));
         Ok(())
@@ -391,7 +412,8 @@ impl<'a> Reader<'a> {
         };
         // Only the next segment can rule out damage. For now, check the later records of this one.
         self.previous = Some((sequence, stop));
-        if scan.durable_record_is_lost() {
+        let torn = scan.remains();
+        if scan.is_damaged(&stop, &torn) {
             return Err(self.corrupt(sequence, stop.offset, stop.fault));
         }
         let (expected, found) = (header.segment_bytes, contents.len() as u64);
@@ -400,19 +422,19 @@ impl<'a> Reader<'a> {
             return Err(self.corrupt(sequence, stop.offset, fault));
         }
         let (position, end, synced) = (*scan.position(), scan.offset(), scan.synced());
-        let torn_blocks = scan.torn_blocks().collect();
+        let is_sealed = scan.is_sealed();
         // The header of an early segment does not prove that the earlier records were durable.
         let ends_with_mark =
             scan.ends_with_mark() && !(header.is_early && end == SEGMENT_HEADER_BYTES);
         Ok(LastSegment {
-            sequence,
-            bytes: header.segment_bytes,
+            header: header.clone(),
             contents,
             position,
             end,
             synced,
             stop,
-            torn_blocks,
+            torn,
+            is_sealed,
             ends_with_mark,
             lowest_end,
         })
@@ -420,17 +442,18 @@ impl<'a> Reader<'a> {
 
     /// Adds a segment to the log read so far.
     fn append(&mut self, last: LastSegment, is_early: bool) {
-        let (mut sealed, mut unsynced) = (SealedSegments::default(), None);
+        let (mut sealed, mut unsealed, mut unsynced) = (SealedSegments::default(), vec![], None);
         if let Some(before) = self.log.take() {
-            sealed = before.sealed;
-            let LastSegment { sequence, bytes, position, .. } = before.last;
-            sealed.push(sequence, bytes, position.state.end.index);
+            (sealed, unsealed) = (before.sealed, before.unsealed);
+            let LastSegment { header, position, is_sealed, .. } = &before.last;
+            unsealed.extend((!is_sealed).then(|| (header.clone(), position.chain)));
+            sealed.push(header.sequence, header.segment_bytes, position.state.end.index);
             sealed.truncate(last.lowest_end);
             unsynced = (is_early && last.synced == 0).then_some(before.last);
         }
         let bytes = self.read_bytes;
-        let (spares, abandoned_blocks) = Default::default();
-        self.log = Some(ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes });
+        let (spares, abandoned) = Default::default();
+        self.log = Some(ReadLog { sealed, last, unsynced, spares, abandoned, unsealed, bytes });
     }
 
     /// Passes a group's records to the visitor.
@@ -504,15 +527,14 @@ impl Visitor for TruncationSearch {
 /// it is then a spare. All blocks are checked, because a fault that zeroed the header may have
 /// zeroed the first records too.
 pub(super) fn is_spare(contents: &[u8], identity: &Identity, sequence: u64) -> bool {
-    unsynced_blocks(contents, identity, sequence).is_some()
+    unsynced_remains(contents, identity, sequence).is_some()
 }
 
-/// Returns the offsets of a segment's groups, if all were written before its first sync.
-fn unsynced_blocks(contents: &[u8], identity: &Identity, sequence: u64) -> Option<Vec<usize>> {
-    let blocks = (0..).step_by(BLOCK_BYTES).zip(contents.chunks(BLOCK_BYTES)).skip(1);
-    let own = blocks.filter(|it| RecordHeader::claims(it.1, identity.incarnation, sequence));
-    let is_unsynced = |block| RecordHeader::decode(block).is_ok_and(|it| it.0.synced == 0);
-    own.map(|(offset, block)| is_unsynced(block).then_some(offset)).collect()
+/// Returns the traces of a segment's records, if all were written before its first sync.
+fn unsynced_remains(contents: &[u8], identity: &Identity, sequence: u64) -> Option<Remains> {
+    let remains = Remains::find(contents, SEGMENT_HEADER_BYTES, identity.incarnation, sequence);
+    let is_unsynced = remains.headers.iter().all(|(_, header)| header.synced == 0);
+    (is_unsynced && !remains.has_damaged_header).then_some(remains)
 }
 
 pub(super) fn io_error(

@@ -11,7 +11,8 @@ use super::error::{Fault, WalError};
 use super::identity::{self, IDENTITY_NAME, Identity};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use super::reader::{
-    Files, LastSegment, ReadLog, VisitError, Visitor, io_error, list, read_identity, read_segments,
+    Files, LastSegment, ReadLog, VisitError, Visitor, io_error, list, read, read_identity,
+    read_segments,
 };
 use super::record::{RecordView, repeats};
 use super::repair::{Plan, REPAIR_NAME};
@@ -19,7 +20,8 @@ use super::scan::{FoundRecord, Position};
 use super::sealed::SealedSegments;
 use super::spare::{Spare, prepare};
 use super::state::LogState;
-use super::writer::{Active, Writer, start_header, start_segment};
+use super::tail::{self, Remains};
+use super::writer::{Active, Writer, start_header, start_segment, write_seal};
 use super::zeros::{Pace, write_zeros};
 use super::{ReserveUse, WalConfig};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
@@ -116,7 +118,7 @@ pub struct Recovered {
     pub bytes: u64,
 }
 
-/// A torn tail that was cut off: it was never reported as durable.
+/// An incomplete group at the end of the log, which is either torn or damaged.
 #[derive(Clone, Debug)]
 pub struct Cut {
     /// The segment.
@@ -284,6 +286,8 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
         .map_err(|source| io_error(&*disk, "write", IDENTITY_NAME, source))?;
     let active = Active {
         file: spare.file.into(),
+        header,
+        has_only_zeros: true,
         sequence: 1,
         bytes: spare.bytes,
         offset: SEGMENT_HEADER_BYTES as u64,
@@ -311,9 +315,10 @@ fn resume(
     identity: Identity,
     log: ReadLog,
 ) -> Result<(Writer, Recovered), WalError> {
-    let ReadLog { sealed, last, unsynced, spares, abandoned_blocks, bytes } = log;
+    let ReadLog { sealed, last, unsynced, spares, abandoned, unsealed, bytes } = log;
     let (position, end, ends_with_mark) = (last.position, last.end, last.ends_with_mark);
-    let (sequence, segment_bytes) = (last.sequence, last.bytes);
+    let header = last.header.clone();
+    let (sequence, segment_bytes) = (header.sequence, header.segment_bytes);
     let name = segment_name(sequence);
     let cut = torn_tail(&*disk, &last);
     let found = last.contents.len() as u64;
@@ -329,17 +334,28 @@ fn resume(
             fault: Fault::FileLength { expected: segment_bytes, found },
         });
     }
+    for segment in unsynced.iter().chain([&last]).filter(|it| !it.torn.blocks.is_empty()) {
+        let range = segment.end..segment.torn.end();
+        tail::keep(&*disk, segment.header.sequence, &segment.contents, range)?;
+    }
     if let Some(before) = unsynced {
-        let name = segment_name(before.sequence);
+        let name = segment_name(before.header.sequence);
         settle(&*disk, &name, before).map_err(|source| io_error(&*disk, "write", &name, source))?;
     }
     let file =
         settle(&*disk, &name, last).map_err(|source| io_error(&*disk, "write", &name, source))?;
-    let spare = take_spares(&*disk, &spares, &abandoned_blocks)?;
+    let spare = take_spares(&*disk, &spares, &abandoned)?;
     // The previous process may not have synced the directory. Do so before acknowledging writes.
     disk.sync_dir().map_err(|source| io_error(&*disk, "sync", "", source))?;
+    for (header, chain) in unsealed {
+        let name = segment_name(header.sequence);
+        let sealed = disk.open(&name).and_then(|it| write_seal(&*it, &header, chain, true));
+        sealed.map_err(|source| io_error(&*disk, "write", &name, source))?;
+    }
     let active = Active {
         file: file.into(),
+        header,
+        has_only_zeros: false,
         sequence,
         bytes: segment_bytes,
         offset: end as u64,
@@ -364,8 +380,8 @@ fn resume(
 
 /// Returns the torn tail left by a crash, if any.
 pub(super) fn torn_tail(disk: &dyn Disk, last: &LastSegment) -> Option<Cut> {
-    (!last.torn_blocks.is_empty()).then(|| Cut {
-        path: disk.path(&segment_name(last.sequence)),
+    (!last.torn.blocks.is_empty()).then(|| Cut {
+        path: disk.path(&segment_name(last.header.sequence)),
         offset: last.end as u64,
         lsn: last.stop.lsn,
         fault: last.stop.fault,
@@ -379,28 +395,28 @@ fn settle(disk: &dyn Disk, name: &str, last: LastSegment) -> io::Result<Box<dyn 
     let mut tail = AlignedBuffer::new();
     tail.extend_from_slice(&last.contents[last.synced..last.end]);
     let found_bytes = last.contents.len() as u64;
-    let is_short = found_bytes < last.bytes;
+    let bytes = last.header.segment_bytes;
+    let is_short = found_bytes < bytes;
     // Unmap the segment before opening it for writing: the safety of `Contents` depends on this.
     drop(last.contents);
     let file = disk.open(name)?;
-    if tail.is_empty() && last.torn_blocks.is_empty() && !is_short {
+    if tail.is_empty() && last.torn.blocks.is_empty() && !is_short {
         return Ok(file);
     }
     if is_short {
         log::warn!(
-            "{}: the file has {found_bytes} bytes instead of {}; the missing part held no \
+            "{}: the file has {found_bytes} bytes instead of {bytes}; the missing part held no \
              records, so the file is extended again",
-            disk.path(name).display(),
-            last.bytes
+            disk.path(name).display()
         );
         // The log ends before the last whole block.
-        let missing = found_bytes - found_bytes % BLOCK_BYTES as u64..last.bytes;
+        let missing = found_bytes - found_bytes % BLOCK_BYTES as u64..bytes;
         write_zeros(&*file, missing, Pace::Full)?;
     }
     if !tail.is_empty() {
         file.write_at(last.synced as u64, tail.as_slice())?;
     }
-    wipe(&*file, &last.torn_blocks)?;
+    wipe(&*file, &last.torn.blocks)?;
     Ok(file)
 }
 
@@ -419,7 +435,7 @@ fn wipe(file: &dyn DiskFile, blocks: &[usize]) -> io::Result<()> {
 fn take_spares(
     disk: &dyn Disk,
     spares: &[(u64, u64)],
-    abandoned_blocks: &[usize],
+    abandoned: &Remains,
 ) -> Result<Option<Spare>, WalError> {
     let Some(((sequence, bytes), more)) = spares.split_first() else { return Ok(None) };
     for (sequence, _) in more {
@@ -427,9 +443,20 @@ fn take_spares(
         disk.remove(&name).map_err(|source| io_error(disk, "remove", &name, source))?;
     }
     let name = segment_name(*sequence);
-    let file = disk.open(&name).map_err(|source| io_error(disk, "open", &name, source))?;
-    if !abandoned_blocks.is_empty() {
-        wipe(&*file, abandoned_blocks).map_err(|source| io_error(disk, "write", &name, source))?;
+    if !abandoned.headers.is_empty() {
+        let contents =
+            read(disk, *sequence).map_err(|source| io_error(disk, "read", &name, source))?;
+        tail::keep(disk, *sequence, &contents, 0..abandoned.end())?;
     }
-    Ok(Some(Spare { sequence: *sequence, bytes: *bytes, filled: *bytes, file }))
+    let file = disk.open(&name).map_err(|source| io_error(disk, "open", &name, source))?;
+    if !abandoned.blocks.is_empty() {
+        wipe(&*file, &abandoned.blocks).map_err(|source| io_error(disk, "write", &name, source))?;
+    }
+    Ok(Some(Spare {
+        sequence: *sequence,
+        bytes: *bytes,
+        filled: *bytes,
+        has_only_zeros: false,
+        file,
+    }))
 }

@@ -257,24 +257,26 @@ fn last_position_in(
             lsn: odd.lsn,
             defect: odd.defect,
         })?;
-        match next {
-            Next::Group => {}
-            Next::End(stop) if scan.durable_record_is_lost() => {
-                if !scan.resume_after(stop.offset) {
-                    let (offset, fault) = (stop.offset as u64, stop.fault);
-                    return Err(WalError::EndLost { path: path(), offset, fault });
-                }
-            }
-            Next::End(stop) => {
-                let (expected, found) = (header.segment_bytes, contents.len() as u64);
-                if found < expected && !scan.ends_within_file() {
-                    let (offset, fault) =
-                        (stop.offset as u64, Fault::FileLength { expected, found });
-                    return Err(WalError::EndLost { path: path(), offset, fault });
-                }
-                return Ok(*scan.position());
-            }
+        let Next::End(stop) = next else { continue };
+        let remains = scan.remains();
+        let lost = |fault| WalError::EndLost { path: path(), offset: stop.offset as u64, fault };
+        let is_damaged = scan.is_damaged(&stop, &remains);
+        if is_damaged && scan.resume_after(&remains) {
+            continue;
         }
+        if scan.is_sealed() {
+            let path = disk.path(&segment_name(header.sequence.saturating_add(1)));
+            return Err(WalError::EndLost { path, offset: 0, fault: Fault::NoRecord });
+        }
+        let (expected, found) = (header.segment_bytes, contents.len() as u64);
+        if found < expected && !scan.ends_within_file() {
+            return Err(lost(Fault::FileLength { expected, found }));
+        }
+        return match is_damaged {
+            true if scan.lacks_only_state(&stop, &remains) => Ok(stop.position),
+            true => Err(lost(stop.fault)),
+            false => Ok(*scan.position()),
+        };
     }
 }
 
@@ -379,13 +381,20 @@ impl Plan {
         start_segment(&*spare.file, &start_header(identity, &spare, &Position::default()))
     }
 
-    /// Zeroes the segment after the truncation point, so that no old data is read as a record.
+    /// Zeroes the segment after the truncation point, so that no old data is read as a record, and
+    /// removes its seal.
     fn wipe(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
-        let segment_bytes = disk.read(name)?.len().next_multiple_of(BLOCK_BYTES) as u64;
+        let contents = disk.read(name)?;
+        let segment_bytes = contents.len().next_multiple_of(BLOCK_BYTES) as u64;
+        let (header, seal) = (SegmentHeader::decode(&contents), SegmentHeader::seal(&contents));
+        drop(contents);
         if segment_bytes < self.offset {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let file = disk.open(name)?;
+        if let (HeaderBlock::Valid(header), Some(_)) = (header, seal) {
+            file.write_at(0, header.block(None).as_slice())?;
+        }
         let tail = self.offset.max(SEGMENT_HEADER_BYTES as u64)..segment_bytes;
         write_zeros(&*file, tail, Pace::Full)?;
         file.sync()

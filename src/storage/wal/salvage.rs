@@ -25,7 +25,7 @@ use crate::disk::Disk;
 pub struct Salvaged {
     /// Why the log was not read to its end; `None` when it was.
     pub damage: Option<WalError>,
-    /// An unfinished write at its end, which was never acknowledged.
+    /// An incomplete write at its end.
     pub torn: Option<Cut>,
     /// The highest index that the log has held, if its last segment still shows it.
     pub last: Option<LogIndex>,

@@ -6,10 +6,11 @@ use kvorum_protocol::{DecodeError, LogIndex, Lsn};
 use super::error::{Fault, RecordDefect};
 use super::layout::{
     FLAG_END_OF_GROUP, HeaderFault, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordHeader,
-    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
+    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes, u32_at,
 };
-use super::record::{BodyFault, RecordView, decode_body, repeats};
+use super::record::{BodyFault, KIND_STATE, RecordView, STATE_BYTES, decode_body, repeats};
 use super::state::LogState;
+use super::tail::Remains;
 use crate::disk::BLOCK_BYTES;
 
 /// A position between two records, with the log state at that position.
@@ -105,6 +106,8 @@ pub struct Stop {
     pub index: LogIndex,
     /// The fault.
     pub fault: Fault,
+    /// The position before the expected record, which may lie within the incomplete group.
+    pub position: Position,
 }
 
 /// A record with valid checksums that cannot be interpreted.
@@ -121,14 +124,16 @@ pub struct InvalidRecord {
 /// Reads one segment from its start.
 pub struct SegmentScan<'v> {
     segment: &'v [u8],
-    sequence: u64,
-    incarnation: u64,
+    header: SegmentHeader,
     /// Where the next group should start; a multiple of the block.
     offset: usize,
     /// Everything before this offset is known to have been durable.
     synced: usize,
     position: Position,
     ends_with_mark: bool,
+    /// [`RecordHeader::is_over_zeros`] of the last group.
+    is_over_zeros: bool,
+    has_repair: bool,
 }
 
 impl<'v> SegmentScan<'v> {
@@ -137,55 +142,52 @@ impl<'v> SegmentScan<'v> {
     pub fn new(segment: &'v [u8], header: &SegmentHeader) -> SegmentScan<'v> {
         SegmentScan {
             segment,
-            sequence: header.sequence,
-            incarnation: header.identity.incarnation,
+            header: header.clone(),
             offset: SEGMENT_HEADER_BYTES,
             // Even the header is not known to be durable until the first record shows it.
             synced: 0,
             position: Position::at_start_of(header),
             ends_with_mark: false,
+            is_over_zeros: false,
+            has_repair: false,
         }
     }
 
-    /// Skips damage by resuming after the first group from `offset` on that ends with a state
-    /// record. Returns false if there is none, which ends the scan.
+    /// Skips damage by resuming after the first state record among the `remains`. Returns false if
+    /// there is none, which ends the scan.
     ///
     /// The skipped records are unknown. Later records are validated against that state as usual.
-    pub fn resume_after(&mut self, offset: usize) -> bool {
-        // The damaged record may be inside a group, but the later groups are block-aligned.
-        let blocks = self.blocks_after((offset + 1).next_multiple_of(BLOCK_BYTES));
-        let found = [offset].into_iter().chain(blocks).find_map(|at| self.state_after_group(at));
-        let found = found.filter(|(_, position)| position.lsn >= self.position.lsn);
-        let Some((offset, position)) = found else { return false };
-        self.offset = offset;
+    pub fn resume_after(&mut self, remains: &Remains) -> bool {
+        let found = remains.headers.iter().find_map(|&(at, header)| {
+            let RecordHeader { kind, lsn, commit, body_crc, .. } = header;
+            let (state, crc) = self.state_at(at).filter(|_| kind == KIND_STATE)?;
+            let position = Position { lsn, chain: header.encode().1, commit, state };
+            (crc == body_crc && lsn >= self.position.lsn).then_some((at, position))
+        });
+        let Some((at, position)) = found else { return false };
+        self.offset = (at + record_bytes(STATE_BYTES)).next_multiple_of(BLOCK_BYTES);
         self.position = position;
         true
     }
 
-    /// Returns the position after the group at `block`, if it is intact and ends with a state
-    /// record.
-    fn state_after_group(&self, block: usize) -> Option<(usize, Position)> {
-        let mut offset = block;
-        let mut chain = None;
-        loop {
-            let bytes = self.segment.get(offset..)?;
-            let (header, crc) = RecordHeader::decode(bytes).ok()?;
-            let is_own = (header.segment, header.incarnation) == (self.sequence, self.incarnation);
-            if !is_own || chain.is_some_and(|chain| header.prev != chain) {
-                return None;
-            }
-            let body_bytes = header.body_bytes as usize;
-            let end = offset.checked_add(record_bytes(body_bytes))?;
-            if header.flags == FLAG_END_OF_GROUP {
-                let body = bytes.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + body_bytes)?;
-                let record = decode_body(header.kind, header.body_crc, body).ok()?;
-                let RecordView::State { state } = record else { return None };
-                let RecordHeader { lsn, commit, .. } = header;
-                let position = Position { lsn, chain: crc, commit, state };
-                return Some((end.next_multiple_of(BLOCK_BYTES), position));
-            }
-            offset = end;
-            chain = Some(crc);
+    /// Returns whether reading has stopped at the state record that closes the last group, so that
+    /// all other records were read.
+    #[must_use]
+    pub fn lacks_only_state(&self, stop: &Stop, remains: &Remains) -> bool {
+        let is_state =
+            |(at, header): &(usize, RecordHeader)| *at == stop.offset && header.kind == KIND_STATE;
+        remains.end() <= (stop.offset + 1).next_multiple_of(BLOCK_BYTES)
+            && (remains.headers.iter().any(is_state)
+                || self.state_at(stop.offset).is_some_and(|it| it.0 == stop.position.state))
+    }
+
+    /// Decodes the body of the record at `offset` as a state, and returns it with its checksum.
+    fn state_at(&self, offset: usize) -> Option<(LogState, u32)> {
+        let body = self.segment.get(offset + RECORD_HEADER_BYTES..)?.get(..STATE_BYTES)?;
+        let crc = u32_at(body, 0);
+        match decode_body(KIND_STATE, crc, body) {
+            Ok(RecordView::State { state }) => Some((state, crc)),
+            _ => None,
         }
     }
 
@@ -230,13 +232,14 @@ impl<'v> SegmentScan<'v> {
                 }
                 Err(Unreadable::Stop(fault)) => {
                     let (lsn, index) = (position.lsn.next(), position.state.end.index.next());
-                    return Ok(Next::End(Stop { offset, lsn, index, fault }));
+                    return Ok(Next::End(Stop { offset, lsn, index, fault, position }));
                 }
                 Err(Unreadable::Odd(lsn, defect)) => {
                     return Err(InvalidRecord { offset, lsn, defect });
                 }
             };
             let RecordHeader { lsn, commit, body_bytes, flags, synced, .. } = found.header;
+            self.has_repair |= matches!(found.record, RecordView::Repair { .. });
             let followed = match &found.record {
                 RecordView::Batch { header, .. } => position.state.batch(header),
                 RecordView::TermVote { term, voted_for } => {
@@ -264,6 +267,7 @@ impl<'v> SegmentScan<'v> {
                 self.position = position;
                 // A mark's header proves that all earlier records are durable.
                 self.ends_with_mark = group.len() == 1 && repeats(group[0].header.kind);
+                self.is_over_zeros = group[0].header.is_over_zeros;
                 return Ok(Next::Group);
             }
         }
@@ -273,8 +277,8 @@ impl<'v> SegmentScan<'v> {
     fn read(&self, offset: usize, before: &Position) -> Result<(FoundRecord<'v>, u32), Unreadable> {
         let rest = self.segment.get(offset..).unwrap_or_default();
         let link = Link {
-            sequence: self.sequence,
-            incarnation: self.incarnation,
+            sequence: self.header.sequence,
+            incarnation: self.header.identity.incarnation,
             lsn: before.lsn,
             chain: before.chain,
         };
@@ -299,42 +303,39 @@ impl<'v> SegmentScan<'v> {
         Ok((FoundRecord { offset, header, record }, crc))
     }
 
-    /// After the last group, returns whether a later record shows that the data at
-    /// [`offset`](SegmentScan::offset) was durable. If so, the log is corrupt. Otherwise the write
-    /// was torn and never acknowledged.
-    ///
-    /// Groups are block-aligned, so only block starts are checked. Client data cannot forge a
-    /// record there, because it would need the node's secret incarnation.
+    /// After the last group, returns the traces of further records.
     #[must_use]
-    pub fn durable_record_is_lost(&self) -> bool {
-        self.blocks_after(self.offset + BLOCK_BYTES).any(|block| {
-            let Ok((header, _)) = RecordHeader::decode(&self.segment[block..]) else {
-                return false;
-            };
-            (header.segment, header.incarnation) == (self.sequence, self.incarnation)
-                && header.synced > self.offset as u64
-        })
+    pub fn remains(&self) -> Remains {
+        let SegmentHeader { identity, sequence, .. } = self.header;
+        let mut remains = Remains::find(self.segment, self.offset, identity.incarnation, sequence);
+        if self.is_over_zeros {
+            remains.add_data_at(self.segment, self.offset);
+        }
+        remains
+    }
+
+    /// After the last group, returns whether the log is corrupt at [`offset`](SegmentScan::offset).
+    /// Otherwise it ends there, or a write may be torn.
+    #[must_use]
+    pub fn is_damaged(&self, stop: &Stop, remains: &Remains) -> bool {
+        remains.show_damage(self.segment, &self.header, self.offset, stop)
+    }
+
+    /// After the last group, returns whether the log continues in the next segment.
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        // Releases up to 0.1.5 leave the seal when they repair a segment, and then append to it.
+        SegmentHeader::seal(self.segment)
+            .is_some_and(|chain| chain == self.position.chain || !self.has_repair)
     }
 
     /// After the last group, returns whether the next block is complete and starts no group. Groups
     /// are contiguous, so the log then ends here even if the file was truncated.
     #[must_use]
     pub fn ends_within_file(&self) -> bool {
+        let SegmentHeader { identity, sequence, .. } = self.header;
         let next = self.segment.get(self.offset..self.offset + BLOCK_BYTES);
-        next.is_some_and(|block| !RecordHeader::claims(block, self.incarnation, self.sequence))
-    }
-
-    /// After the last group, returns the blocks that look like records of this segment, even torn
-    /// ones. They must be wiped so that they are not read as records later.
-    pub fn torn_blocks(&self) -> impl Iterator<Item = usize> + use<'_, 'v> {
-        self.blocks_after(self.offset).filter(|block| {
-            RecordHeader::claims(&self.segment[*block..], self.incarnation, self.sequence)
-        })
-    }
-
-    fn blocks_after(&self, offset: usize) -> impl Iterator<Item = usize> + use<> {
-        let last = self.segment.len().saturating_sub(RECORD_HEADER_BYTES);
-        (offset..=last).step_by(BLOCK_BYTES)
+        next.is_some_and(|block| !RecordHeader::claims(block, identity.incarnation, sequence))
     }
 }
 
@@ -405,6 +406,7 @@ mod tests {
             body_crc,
             kind,
             flags: FLAG_END_OF_GROUP,
+            is_over_zeros: false,
             incarnation: 7,
             segment: 3,
             lsn: Lsn(9 + block as u64),

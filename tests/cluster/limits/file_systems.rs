@@ -26,6 +26,29 @@ fn a_lack_of_inodes_is_named_and_allows_deletions() {
     assert!(server.terminate().stderr.matches("hash secret").count() <= 1);
 }
 
+#[test]
+fn deletions_continue_while_another_program_takes_each_free_inode() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::with_inodes(128, 200)) else { return };
+    let mut server = Server::start_in(&disk.path().join("data"), &[PATIENT]);
+    let mut client = Resp::connect(server.address());
+    assert_eq!(run_until_refused(&mut client, 10, (0..200).map(set_large)), None);
+    let (files, mut taken) = (disk.use_up_inodes(), 0);
+    // The entries together exceed the disk, so the log needs new segments and snapshots.
+    let absent = vec!["k".repeat(60_000); 12].join(" ");
+    for key in 0..200 {
+        assert_eq!(ask(&mut client, &format!("DEL {key} {absent}")), ":1", "key {key}");
+        while std::fs::write(files.path().join(format!("more-{taken}")), "").is_ok() {
+            taken += 1;
+        }
+        if key == 100 {
+            server.kill();
+            server.start_again();
+            client = Resp::connect(server.address());
+        }
+    }
+    assert_eq!(ask(&mut client, "DBSIZE"), ":0");
+}
+
 mod programs {
     use super::*;
 

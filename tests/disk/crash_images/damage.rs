@@ -359,12 +359,10 @@ mod slow {
     }
 
     #[test]
-    fn a_flipped_bit_in_an_unmarked_log_can_only_cost_the_last_group() {
+    fn a_flipped_bit_in_an_unmarked_log_costs_no_record_either() {
         let (disk, journal) = small_log();
-        let mut without_last = journal.sent.clone();
-        without_last.pop_last();
         flip_every_byte(&disk, |name, at, facts| {
-            assert!(facts == journal.sent || facts == without_last, "{name} at {at}");
+            assert_eq!(facts, journal.sent, "{name} at {at}");
         });
     }
 }

@@ -3,6 +3,7 @@
 
 mod damage;
 mod disk;
+mod end;
 mod format;
 mod incremental;
 mod model;

@@ -133,8 +133,8 @@ fn read(
     manager.status("replaying the log");
     let mut replay = Replay::new(recovery.of(config.id), snapshot_index, manager.clone());
     let opened = wal::open(Arc::clone(disk), wal_config, &mut replay);
-    let (writer, recovered) = match opened {
-        Ok(opened) => opened,
+    let writer = match opened {
+        Ok((writer, _)) => writer,
         // The log starts after a damaged snapshot, so report the snapshot as the cause.
         Err(error @ (WalError::Missing { .. } | WalError::InvalidRecord { .. }))
             if error.is_damage() =>
@@ -164,13 +164,6 @@ fn read(
             "the node has stopped with unsynced writes (see --fsync), and may have lost those \
              after index {}; it recovers them from any other voter that has them",
             replay.recovery.last_index()
-        );
-    } else if let Some(cut) = &recovered.cut {
-        log::warn!(
-            "{}: truncated an incomplete write at offset {} ({}); no acknowledged data was lost",
-            cut.path.display(),
-            cut.offset,
-            cut.fault
         );
     }
     replay.finish();

@@ -15,8 +15,8 @@ use super::ReserveUse;
 use super::layout::segment_name;
 use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
+use prepare::{NoInodes, TooLittleSpace, check_space};
 pub(super) use prepare::{Released, SPARE_TMP_NAME, Spare, prepare};
-use prepare::{TooLittleSpace, check_space};
 use worker::{FinishedJob, Job, Worker, execute};
 
 /// The initial retry delay. It doubles after each failure, because an attempt may write a whole
@@ -258,13 +258,17 @@ impl Spares {
         });
         if should_log {
             let path = self.disk.path(&segment_name(sequence));
-            let advice = advice(error);
+            let advice = match error.get_ref().is_some_and(|it| it.is::<NoInodes>()) {
+                true => "delete the files of other programs",
+                false => advice(error),
+            };
             log::warn!(
                 "cannot create the log segment {}: {error}; {advice}; retrying",
                 path.display()
             );
         }
-        let was_cheap = error.get_ref().is_some_and(|inner| inner.is::<TooLittleSpace>());
+        let was_cheap =
+            error.get_ref().is_some_and(|it| it.is::<TooLittleSpace>() || it.is::<NoInodes>());
         let pause = match before {
             Some(before) if !was_cheap => (before.pause * 2).min(RETRY_PAUSE_MAX),
             _ => RETRY_PAUSE_MIN,

@@ -17,6 +17,8 @@ pub struct Spare {
     pub bytes: u64,
     /// Blocks from this offset on are only reserved, and were never written.
     pub filled: u64,
+    /// False if the file may have earlier contents.
+    pub has_only_zeros: bool,
     pub file: Box<dyn DiskFile>,
 }
 
@@ -34,6 +36,11 @@ pub struct TooLittleSpace {
     free_bytes: u64,
     needed_bytes: u64,
 }
+
+/// The file system has no inode for a segment, so no write was attempted.
+#[derive(Debug, thiserror::Error)]
+#[error("the file system has no inodes left")]
+pub struct NoInodes;
 
 /// Durably creates the segment `sequence`, with a zeroed header block. A new file treats the
 /// reserve as `reserve` specifies.
@@ -65,6 +72,7 @@ fn make(
         Some(released) => reopen(disk, released)?,
         None => None,
     };
+    let has_only_zeros = recycled.is_none();
     let (file, filled) = match recycled {
         Some(file) => (file, bytes),
         None => {
@@ -74,6 +82,10 @@ fn make(
             let pending =
                 may_shrink.then(|| make_space(disk, bytes + bytes / 8, kept_bytes)).flatten();
             check_space(disk, bytes, 0, kept_bytes)?;
+            if !disk.reserve_inodes() {
+                // The snapshot that lets the log recycle its segments needs the rest of them.
+                return Err(io::Error::new(io::ErrorKind::StorageFull, NoInodes));
+            }
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
             // The zeros may take seconds, which is too long for the value files to wait.
             if let Some(_pending) = pending {
@@ -86,7 +98,7 @@ fn make(
     file.sync()?;
     disk.rename(SPARE_TMP_NAME, &segment_name(sequence))?;
     disk.sync_dir()?;
-    Ok(Spare { sequence, bytes, filled, file })
+    Ok(Spare { sequence, bytes, filled, has_only_zeros, file })
 }
 
 /// Checks the free space first, because filling the disk would harm its other users.

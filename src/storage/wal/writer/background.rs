@@ -120,6 +120,6 @@ impl Writer {
         if job.sequence == self.active.sequence {
             self.active.synced = self.active.synced.max(job.offsets[1]);
         }
-        Ok(())
+        self.seal_previous()
     }
 }

@@ -4,7 +4,6 @@ mod background;
 mod capacity;
 mod maintenance;
 
-use std::io::{Error, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,7 +24,7 @@ use super::sealed::SealedSegments;
 use super::spare::{Spare, Spares};
 use super::state::LogState;
 use crate::dirty_flag;
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES, is_out_of_space};
 use background::Buffered;
 pub use background::SyncJob;
 use maintenance::{Idle, Refused};
@@ -38,6 +37,8 @@ pub struct Writer {
     config: WalConfig,
     identity: Identity,
     active: Active,
+    /// The previous segment and its last `crc`, until it has its seal.
+    unsealed: Option<(Active, u32)>,
     spares: Spares,
     /// The configured `segment_bytes_max`, and the one that applies from the next rollover.
     configured_bytes_max: u64,
@@ -88,6 +89,9 @@ pub struct Writer {
 /// The segment that is written.
 pub(super) struct Active {
     pub file: Arc<dyn DiskFile>,
+    pub header: SegmentHeader,
+    /// Whether the file is known to have only zeros from `offset` on.
+    pub has_only_zeros: bool,
     pub sequence: u64,
     pub bytes: u64,
     /// Where the next group goes.
@@ -139,6 +143,7 @@ impl Writer {
             identity,
             filled: active.bytes,
             active,
+            unsealed: None,
             spares,
             wanted_bytes: 0,
             denied_until: None,
@@ -456,6 +461,7 @@ impl Writer {
                 body_crc: record.body_crc,
                 kind: record.kind,
                 flags: if number + 1 == count { FLAG_END_OF_GROUP } else { 0 },
+                is_over_zeros: self.active.has_only_zeros,
                 incarnation: self.identity.incarnation,
                 segment: self.active.sequence,
                 lsn: record.lsn,
@@ -485,6 +491,7 @@ impl Writer {
             if !is_out_of_space(&source) {
                 return Err(self.stop("write", source));
             }
+            self.active.has_only_zeros = false;
             // Keep the records staged, but drop the closing state record, since the group may grow.
             self.staged.drain(staged_count..count);
             self.buffer.truncate(end);
@@ -550,7 +557,7 @@ impl Writer {
         }
         let header =
             SegmentHeader { is_early, ..start_header(&self.identity, &spare, &self.written) };
-        if let Err(source) = write_header(&*spare.file, &header) {
+        if let Err(source) = spare.file.write_at(0, header.block(None).as_slice()) {
             if !is_out_of_space(&source) {
                 return Err(self.stop_at(sequence, "write", source));
             }
@@ -569,16 +576,28 @@ impl Writer {
         self.sealed.push(self.active.sequence, self.active.bytes, self.written.state.end.index);
         self.filled = spare.filled;
         self.config.segment_bytes_max = self.budgeted_bytes_max;
-        self.active = Active {
+        let next = Active {
             file: spare.file.into(),
+            header,
+            has_only_zeros: spare.has_only_zeros,
             sequence,
             bytes: spare.bytes,
             offset: SEGMENT_HEADER_BYTES as u64,
             synced: if is_early { 0 } else { SEGMENT_HEADER_BYTES as u64 },
         };
+        self.unsealed = Some((std::mem::replace(&mut self.active, next), self.written.chain));
         // The header serves as a mark only if the old segment was synced first.
         self.marked = !is_early;
-        Ok(())
+        self.seal_previous()
+    }
+
+    /// Seals the previous segment once no crash can undo the start of the active one. This must
+    /// precede its [release](Writer::release), after which the file may be recycled.
+    fn seal_previous(&mut self) -> Result<(), WalError> {
+        let unsealed = self.unsealed.take_if(|_| !self.active.awaits_first_sync());
+        let Some((previous, chain)) = unsealed else { return Ok(()) };
+        write_seal(&*previous.file, &previous.header, chain, self.buffered.is_none())
+            .map_err(|source| self.stop_at(previous.sequence, "write", source))
     }
 
     /// Prepares to write a group of `length` bytes. Syncing allocated but unwritten blocks also
@@ -640,21 +659,21 @@ pub(super) fn start_header(
 
 /// Writes the header of a segment, durably.
 pub(super) fn start_segment(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<()> {
-    write_header(file, header)?;
+    file.write_at(0, header.block(None).as_slice())?;
     file.sync()
 }
 
-fn write_header(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<()> {
-    let mut block = AlignedBuffer::new();
-    block.extend_from_slice(&header.encode());
-    block.pad_to(SEGMENT_HEADER_BYTES);
-    file.write_at(0, block.as_slice())
-}
-
-/// Returns whether a write failed for lack of space. Only this write error can be retried: the data
-/// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
-/// because it is unknown which data was lost.
-#[must_use]
-pub fn is_out_of_space(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+/// Records in a segment that the log continues in the next one, whose loss then shows. If the disk
+/// has no space for that, or a crash undoes it, the next start repeats it.
+pub(super) fn write_seal(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    chain: u32,
+    syncs: bool,
+) -> std::io::Result<()> {
+    match file.write_at(0, header.block(Some(chain)).as_slice()) {
+        Err(error) if is_out_of_space(&error) => Ok(()),
+        Ok(()) if syncs => file.sync(),
+        written => written,
+    }
 }
