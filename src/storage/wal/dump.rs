@@ -65,7 +65,7 @@ pub struct Tail {
     /// Where in it the log ends.
     pub offset: u64,
     /// The fault of an incomplete record at the end, if any. Its write is in progress, or was
-    /// interrupted by a crash, or it is damaged in a way that looks the same. Recovery truncates it.
+    /// interrupted by a crash, or it is damaged in a way that looks the same. Recovery cuts it.
     pub torn: Option<Fault>,
 }
 

@@ -16,9 +16,9 @@
 //!
 //! # Caveats
 //! Corruption of the last synced group can look like a torn write until another record follows it.
-//! Recovery then keeps its bytes in a file. To close this gap, [`Writer::maintain`] appends a *mark*
-//! record after one idle second, as do [`Writer::close`] and recovery. A mark follows only synced
-//! records, so with `--fsync never` the gap can stay open for long.
+//! Recovery then keeps its bytes in a file. To close this gap, [`Writer::maintain`] appends a
+//! *mark* record after one idle second, as do [`Writer::close`] and recovery. A mark follows only
+//! synced records, so with `--fsync never` the gap can stay open for long.
 
 mod dump;
 mod error;

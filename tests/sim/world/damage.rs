@@ -23,7 +23,7 @@ impl<T: Test> World<T> {
     }
 
     /// Draws a byte of the log that a later segment or the last group proves durable. Damage to
-    /// that group itself is indistinguishable from a torn write (see [`kvorum::wal`]).
+    /// that group itself can look like a torn write (see [`kvorum::wal`]).
     fn some_old_block(&mut self, place: Place, skipped: usize) -> Option<(String, usize)> {
         let disk = &self.machines[place].disk;
         let mut names = disk.list().expect("the disk works");
