@@ -335,6 +335,21 @@ fn verify_reports_a_missing_start_unless_a_snapshot_covers_it() {
 }
 
 #[test]
+fn a_directory_that_has_lost_its_whole_log_is_not_new() {
+    let mut server = crate::support::server::Server::start(&[]);
+    assert_eq!(server.text().ask("SET key value"), "OK");
+    server.terminate();
+    for file in std::fs::read_dir(server.data()).unwrap().map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
+        if name == wal::IDENTITY_NAME || name.starts_with("segment-") {
+            std::fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let exit = crate::support::server::Server::try_start(server.data(), &[]).err().unwrap();
+    assert!(exit.error_line().contains("put them back"), "{exit:?}");
+}
+
+#[test]
 fn a_log_can_be_verified_at_any_moment_while_it_is_written() {
     let temp = tempfile::tempdir().unwrap();
     let (writer, _, _) = open(temp.path(), false);

@@ -39,6 +39,15 @@ pub enum ServeError {
         /// The snapshot.
         snapshot: PathBuf,
     },
+    /// Only the small files of a node are left.
+    #[error(
+        "{directory}: the log and the snapshots of this data directory are missing; put them \
+         back, or empty the directory to start without data"
+    )]
+    LostData {
+        /// The directory.
+        directory: PathBuf,
+    },
     /// No node has ever used the directory.
     #[error("{directory}: not a kvorum data directory; check --data")]
     NoData {

@@ -241,6 +241,10 @@ fn load_newest(
     if let (None, Some(newest)) = (&identity, snapshots.first()) {
         return Err(ServeError::NoLog { snapshot: newest.path.clone() });
     }
+    let has = |name: &str| disk.path(name).exists();
+    if identity.is_none() && has(history_id::NAME) && !has(&wal::segment_name(1)) {
+        return Err(ServeError::LostData { directory: disk.path("") });
+    }
     let cluster = identity.map(|identity| identity.cluster);
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
     let mut damaged = None;
