@@ -85,7 +85,7 @@ metadata:
 spec:
   serviceName: kvorum-peers
   replicas: 3
-  # The first pod is not ready until a second one runs.
+  # The first pod is not ready until the others run.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app.kubernetes.io/name: kvorum }

@@ -9,7 +9,7 @@
 //!
 //! These are the [requests](Request) of `kvorum machine`, with the same refusals. A pod cannot tell
 //! a restart from a scale-down, so only the API server's `spec.replicas` causes a removal. A store
-//! of three pods reads it only before its first start.
+//! of three pods reads it only before its first start, which waits for the API server.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The least time between two requests, and that after a failure, which delays the controller.
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Fewer replicas mean that pods are stopped, as for a pause. The store keeps their machines,
@@ -109,9 +109,27 @@ impl StatefulSet {
         }
     }
 
-    /// Returns whether the pods after the first ones have no data, and waits while that is unknown.
-    /// The first ones would otherwise replace a store whose other volumes still exist.
-    pub fn are_later_pods_empty(&self, http_listen: &str, mut wait: impl FnMut(String)) -> bool {
+    /// Returns whether the pods after the first ones have no data. The first ones would otherwise
+    /// replace a store whose other volumes still exist.
+    ///
+    /// # Errors
+    /// The reason why that is unknown.
+    pub fn are_later_pods_empty(&self, http_listen: Option<&str>) -> Result<bool, String> {
+        let replicas = self.replicas().map_err(|cause| {
+            format!(
+                "the StatefulSet {} may have further pods with the data of an earlier store, and \
+                 cannot be read: {cause}; check the API server, and the Role of the pod's service \
+                 account",
+                self.name
+            )
+        })?;
+        if replicas <= REPLICAS_MIN {
+            return Ok(true);
+        }
+        let http_listen = http_listen.ok_or(format!(
+            "the pods after the first {REPLICAS_MIN} may have the data of an earlier store; set \
+             --http-listen, at which they report it, or start with {REPLICAS_MIN} replicas"
+        ))?;
         let agent = config().build().new_agent();
         let has_data = |id: u32| {
             let url =
@@ -121,21 +139,16 @@ impl StatefulSet {
             let is_waiting = text.lines().any(|it| it == "kvorum_machine_waiting 1");
             (has_placement || is_waiting).then_some(has_placement)
         };
-        // Without the API, a store of three pods must still be able to start.
-        while let Some(replicas) = retried(|| self.replicas().ok()) {
-            let replies = ask_all((REPLICAS_MIN + 1..=replicas).collect(), |id| has_data(*id));
-            if replies.iter().any(|it| it.1 == Some(true)) {
-                return false;
-            }
-            let Some((id, _)) = replies.iter().find(|it| it.1.is_none()) else { break };
-            wait(format!(
-                "{} may have the data of an earlier store, and has not reported yet; make it run, \
-                 or start with {REPLICAS_MIN} replicas",
-                self.host_of(*id)
-            ));
-            pause_until(Instant::now() + INTERVAL);
+        let replies = ask_all((REPLICAS_MIN + 1..=replicas).collect(), |id| has_data(*id));
+        if replies.iter().any(|it| it.1 == Some(true)) {
+            return Ok(false);
         }
-        true
+        let Some((id, _)) = replies.iter().find(|it| it.1.is_none()) else { return Ok(true) };
+        Err(format!(
+            "{} may have the data of an earlier store, and has not reported yet; make it run, or \
+             start with {REPLICAS_MIN} replicas",
+            self.host_of(*id)
+        ))
     }
 
     /// Whether a machine is a pod of the set. The operator manages any others.

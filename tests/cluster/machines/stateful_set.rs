@@ -22,7 +22,7 @@ struct Pods {
 impl Pods {
     /// Starts a filled store with `count` pods.
     fn start(count: usize, flags: &str) -> Pods {
-        let replicas = Arc::new(AtomicU32::new(count.try_into().unwrap()));
+        let replicas = Arc::new(AtomicU32::new(3));
         let served = Arc::clone(&replicas);
         let url = serve(move |_| match served.load(Relaxed) {
             FORBIDDEN => response(403, "", ""),
@@ -30,7 +30,11 @@ impl Pods {
         });
         let machines = Machines::prepare(3, &format!("{flags} --stateful-set={url}"));
         let mut pods = Pods { machines, replicas };
-        (1..=count).for_each(|id| pods.launch(id));
+        // These pods share a host, so the first ones could not find the others at their HTTP port.
+        (1..=3).for_each(|id| pods.launch(id));
+        (1..=3).for_each(|id| _ = pods.machines.process(id).stdout.wait_for("kvorum ready"));
+        pods.replicas.store(count.try_into().unwrap(), Relaxed);
+        (4..=count).for_each(|id| pods.launch(id));
         pods.await_machines(count);
         fill(&pods.machines);
         pods
@@ -121,6 +125,24 @@ fn a_restart_a_pause_or_a_failing_api_removes_no_machine() {
     let list = pods.machines.wait_for("the failure is reported", names_the_role);
     assert_eq!(counts(&list, "voters"), [1; 5]);
     assert_filled(&pods.machines);
+}
+
+#[test]
+fn empty_pods_wait_for_the_api() {
+    let mut pods = Pods::start(3, "--groups=1");
+    (1..=3).for_each(|id| pods.lose_volume(id));
+    pods.replicas.store(FORBIDDEN, Relaxed);
+    let entry = pods.machines.entry(1);
+    let (client, peer) = entry[2..].split_once('/').unwrap();
+    let http = crate::support::ports::free_address();
+    let flags = format!("--advertise={client} --peer-advertise={peer} --http-listen={http}");
+    pods.machines.launch(1, &flags);
+    [2, 3].into_iter().for_each(|id| pods.launch(id));
+    pods.machines.process(1).stderr.wait_for("cannot start a new store: the StatefulSet");
+    let ready = crate::support::http::get(&http, "/readyz");
+    assert!(ready.status == 503 && ready.body.contains("check the API server"), "{ready:?}");
+    pods.replicas.store(3, Relaxed);
+    pods.await_machines(3);
 }
 
 #[test]

@@ -146,6 +146,8 @@ impl Manifest {
         assert_eq!(pod["securityContext"]["runAsUser"], container.uid);
         container.command = items(&self.container()["command"]).map(text).collect();
         container.env.extend(variables(self.container(), &name));
+        let set = container.env.get_mut("KVORUM_STATEFUL_SET").unwrap();
+        *set = format!("{}/{set}", Engine::FILES_URL);
         for mount in items(&self.container()["volumeMounts"]) {
             let source = match named(&pod["volumes"], &mount["name"]) {
                 Some(volume) => self.fill(volume, engine.directory(&text(&mount["name"]))),
@@ -272,6 +274,12 @@ mod slow {
         for ordinal in 0..manifest.set()["replicas"].as_u64().unwrap() {
             engine.create(manifest.pod(ordinal, &engine));
         }
+        let api = engine.directory("api");
+        let scale = |replicas: u32| {
+            fs::write(api.join("kvorum"), format!(r#"{{"spec":{{"replicas":{replicas}}}}}"#))
+        };
+        scale(3).unwrap();
+        let _api_server = engine.serve_files(&api);
         engine.start(0);
         manifest.wait_for("livenessProbe", &engine, 0);
         assert!(!manifest.passes("readinessProbe", &engine, 0), "one pod is no quorum");
@@ -288,6 +296,7 @@ mod slow {
         engine.stop(1, Signal::KILL);
         fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
         engine.directory("data-kvorum-1");
+        scale(4).unwrap();
         engine.create(manifest.pod(3, &engine));
         for at in [1, 3] {
             engine.start(at);

@@ -82,6 +82,9 @@ pub struct Engine {
 }
 
 impl Engine {
+    /// The address of [`serve_files`](Engine::serve_files), on the bridge.
+    pub const FILES_URL: &str = "http://10.0.0.254:8001";
+
     /// Creates the network, unless this machine does not allow it.
     pub fn new() -> Result<Engine, String> {
         let mut unshare = Command::new("unshare");
@@ -148,6 +151,13 @@ impl Engine {
         curl.args(["curl", "--fail", "--noproxy", "*"]);
         curl.arg(format!("http://{}:{port}{path}", Engine::address(at)));
         curl.run().status.success()
+    }
+
+    /// Serves the files of a directory to the containers.
+    pub fn serve_files(&self, directory: &Path) -> Process {
+        let mut python = self.bridge.enter();
+        python.args(["/usr/bin/python3", "-m", "http.server", "--bind=10.0.0.254", "8001"]);
+        Process::spawn(python.current_dir(directory).stdout(Stdio::null()).stderr(Stdio::null()))
     }
 
     fn log_path(&self, at: usize) -> PathBuf {

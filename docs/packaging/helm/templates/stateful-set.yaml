@@ -8,7 +8,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
-  # The first pod is not ready until a second one runs.
+  # The first pod is not ready until the others run.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ $labels }}

@@ -12,11 +12,11 @@ use kvorum_tls::Role;
 
 use crate::connection::Connection;
 use crate::directory::{self, OwnFiles, State};
-use crate::polling::{ask_all, pause};
+use crate::polling::{ask_all, pause, pause_until};
 use crate::serve::failures::Failures;
 use crate::serve::layout::Layout;
 use crate::serve::processes::Processes;
-use crate::serve::stateful_set::StatefulSet;
+use crate::serve::stateful_set::{INTERVAL, StatefulSet};
 use crate::{Error, Seeds};
 
 /// The time within which the members of a running store connect to a peer port that has opened.
@@ -61,9 +61,8 @@ pub(super) fn open(
     if let Some(address) = &layout.settings.base.http_listen {
         layout.settings.values.insert("http_listen", vec![processes.monitor.open(address)?]);
     }
-    let is_founding = is_blank
-        && layout.is_founder()
-        && (layout.is_alone() || is_awaited(&layout) && are_later_pods_empty(&layout, processes));
+    let is_founding =
+        is_blank && layout.is_founder() && (layout.is_alone() || is_new_store(&layout, processes));
     if is_founding {
         check_founding(&layout)?;
     }
@@ -118,18 +117,24 @@ fn is_awaited(layout: &Layout) -> bool {
     })
 }
 
-/// Returns false if a further pod of this machine's StatefulSet has data.
-fn are_later_pods_empty(layout: &Layout, processes: &Processes) -> bool {
-    let settings = &layout.settings;
-    let Some((set, http)) = StatefulSet::of(settings).zip(settings.base.http_listen.as_ref())
-    else {
-        return true;
-    };
+/// Returns whether no other machine has a store without this one. A pod of a StatefulSet waits
+/// while that is unknown.
+fn is_new_store(layout: &Layout, processes: &Processes) -> bool {
+    let (set, http) =
+        (StatefulSet::of(&layout.settings), layout.settings.base.http_listen.as_deref());
     let mut failures = Failures::default();
-    set.are_later_pods_empty(http, |cause| {
-        failures.check("start a new store", Err::<(), _>(&cause));
-        processes.monitor.set_waiting(Some(cause));
-    })
+    // The other machines may elect a leader during the wait, which ends it.
+    while is_awaited(layout) {
+        match set.as_ref().map_or(Ok(true), |set| set.are_later_pods_empty(http)) {
+            Ok(are_empty) => return are_empty,
+            Err(cause) => {
+                failures.check("start a new store", Err::<(), _>(&cause));
+                processes.monitor.set_waiting(Some(cause));
+            }
+        }
+        pause_until(Instant::now() + INTERVAL);
+    }
+    false
 }
 
 /// Fails if there is a sign that this machine already belongs to a store.
