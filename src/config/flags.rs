@@ -17,6 +17,12 @@ pub struct SettingFlags {
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pub hold_cluster_version: Option<String>,
 
+    /// Form a new cluster once a majority of its voters run, instead of all; only for the first
+    /// start [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Cluster")]
+    pub bootstrap_majority: Option<String>,
+
     /// Let the leader answer linearizable reads without contacting a follower; a failover and a
     /// start then take about this long; from 30 to 2000, on all voters [default: 0, no lease]
     #[arg(long, value_name = "MS", help_heading = "Performance")]
@@ -193,8 +199,9 @@ impl SettingFlags {
             connections_per_user_max requests_per_second_per_user_max memory_per_user_max
         };
         let own = fields! { self, SettingFlags without base:
-            hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
-            etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
+            bootstrap_majority hold_cluster_version report_role sentinel_anonymous
+            transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max
+            groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database
             consul_listen dns_listen consul_database consul_datacenter consul_check_networks

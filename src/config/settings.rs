@@ -32,6 +32,8 @@ pub struct Settings {
     pub base: Config,
     /// The cluster version does not rise above this one while this node is a member.
     pub hold_cluster_version: Option<u16>,
+    /// Whether a majority of empty voters may form a cluster.
+    pub bootstrap_majority: bool,
     /// The duration of the read lease, if there is one.
     pub read_lease: Option<Duration>,
     /// The settings for Redis clients.
@@ -272,6 +274,7 @@ impl Settings {
             reduces_history: raw.get("history_bytes").is_none(),
             base,
             hold_cluster_version: held,
+            bootstrap_majority: given(raw, "bootstrap_majority", value::boolean)?.unwrap_or(false),
         })
     }
 
@@ -304,6 +307,7 @@ impl From<Config> for Settings {
         Settings {
             base,
             hold_cluster_version: None,
+            bootstrap_majority: false,
             read_lease: None,
             redis,
             etcd,

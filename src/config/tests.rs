@@ -160,9 +160,8 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
         let raw = raw(&[("config", file.path().to_str().unwrap())], &[]).unwrap();
         raw.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
     };
-    let switches = "audit_reads repair_from_peers require_login sentinel_anonymous \
-                    spread_leaders \
-                    tls_require_client_cert trace_peers";
+    let switches = "audit_reads bootstrap_majority repair_from_peers require_login \
+                    sentinel_anonymous spread_leaders tls_require_client_cert trace_peers";
     for key in switches.split(' ') {
         assert_eq!(given(&format!("{key} = true"), key), ["true"]);
         assert_eq!(given(&format!("{key} = 'false'"), key), ["false"]);

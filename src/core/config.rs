@@ -48,6 +48,8 @@ pub struct NodeConfig {
     pub members: MemberList,
     /// Joins an existing cluster instead of bootstrapping an empty log.
     pub joins: bool,
+    /// Lets a majority of voters with empty logs elect a leader, without waiting for the others.
+    pub bootstraps_with_majority: bool,
     /// The cluster version does not rise above this one while this node is a member.
     pub held_version: Option<u16>,
     /// Default write quorum (W).
@@ -111,6 +113,7 @@ impl NodeConfig {
             id,
             members,
             joins: false,
+            bootstraps_with_majority: false,
             held_version: None,
             write_quorum: Quorum::Majority,
             read_quorum: Quorum::Majority,
@@ -142,6 +145,7 @@ impl NodeConfig {
     pub(crate) fn for_raft(&self) -> RaftConfig {
         RaftConfig {
             id: self.id,
+            bootstraps_with_majority: self.bootstraps_with_majority,
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             resend_timeout: self.resend_timeout,

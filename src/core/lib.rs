@@ -76,9 +76,10 @@ pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
     Ballot, ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind,
-    EventReason, Fetch, Health, HealthReport, Keepalive, Leadership, LogEnd, MemberProgress,
-    NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record, SnapshotFetch,
-    SnapshotPart, SyncSetting, SyncState, TransferError, Violation, majority, reached_by,
+    EventReason, Fetch, Formation, Health, HealthReport, Keepalive, Leadership, LogEnd,
+    MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record,
+    SnapshotFetch, SnapshotPart, SyncSetting, SyncState, TransferError, Violation, majority,
+    reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

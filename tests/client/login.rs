@@ -136,7 +136,7 @@ fn nopass_is_listed_while_a_member_may_have_no_password_file() {
     let (_directory, file) = password_file();
     let flags = ["--password-file", &file];
     let mut cluster = Cluster::prepare(3, 0, &flags);
-    (1..=2).for_each(|id| cluster.start_node(id));
+    (1..=2).for_each(|id| cluster.start_node_with(id, &["--bootstrap-majority"]));
     let list = || kvorum().args(["user", "list", "-u", cluster.address(1)]).args(flags).run();
     let output = until("the users are listed", || Some(list()).filter(|it| it.status.success()));
     assert!(output.stdout.starts_with(b"default on nopass "), "{output:?}");

@@ -623,7 +623,7 @@ fn secret_differs(condition: Condition) {
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         format!("--cluster-secret-file={}", path.display())
     });
-    let mut ward = Ward::prepare(&[&own], &[&others]);
+    let mut ward = Ward::prepare(&[&own], &[&others, "--bootstrap-majority"]);
     (1..=3).for_each(|id| ward.cluster.start_node(id));
     ward.check(condition);
 }
@@ -632,7 +632,7 @@ fn no_data(condition: Condition) {
     let mut ward = Ward::prepare(&[], &[]);
     ward.cluster.start_node(1);
     ward.check(condition);
-    ward.cluster.start_node(2);
+    (2..=3).for_each(|id| ward.cluster.start_node(id));
     ward.check_end(condition);
 }
 

@@ -40,7 +40,7 @@ fn assert_works(cluster: &Cluster, ids: &[usize]) {
 /// Two of three nodes require TLS, and the third is started with `flags`.
 fn assert_rejected(certificates: &Certificates, third: &[String], reasons: [&str; 2]) {
     let own = flags(certificates, "node", "required");
-    let mut cluster = Cluster::prepare(3, 0, &[]);
+    let mut cluster = Cluster::prepare(3, 0, &["--bootstrap-majority"]);
     cluster.start_node_with(1, &words(&own));
     cluster.start_node_with(2, &words(&own));
     cluster.leader_of(&[1, 2]);

@@ -94,7 +94,7 @@ fn a_node_reports_its_release_and_the_cluster_version() {
 
 #[test]
 fn a_new_cluster_serves_all_commands_before_its_last_member_starts() {
-    let mut cluster = Cluster::prepare(3, 0, &[]);
+    let mut cluster = Cluster::prepare(3, 0, &["--bootstrap-majority"]);
     [1, 2].into_iter().for_each(|id| cluster.start_node(id));
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
@@ -117,7 +117,7 @@ fn a_new_cluster_serves_all_commands_before_its_last_member_starts() {
 
 #[test]
 fn a_follower_that_has_not_met_the_old_member_returns_the_refusal_of_the_leader() {
-    let mut cluster = Cluster::prepare(3, 0, &[]);
+    let mut cluster = Cluster::prepare(3, 0, &["--bootstrap-majority"]);
     cluster.start_node_with(1, &[HOLD, "9"]);
     cluster.start_node(2);
     cluster.leader();
@@ -451,7 +451,9 @@ mod previous_release {
         fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
             let Some(old) = program("kvorum-0.1.5", "kvorum") else { return };
             let mut cluster = Cluster::prepare(3, 0, &[]);
-            [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+            [1, 2]
+                .into_iter()
+                .for_each(|id| cluster.start_node_with(id, &["--bootstrap-majority"]));
             let leader = cluster.leader();
             assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
             start_old(&mut cluster, 3, &old);
@@ -470,7 +472,7 @@ mod slow {
 
     #[test]
     fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
-        let mut cluster = Cluster::prepare(3, 0, &[]);
+        let mut cluster = Cluster::prepare(3, 0, &["--bootstrap-majority"]);
         cluster.start_node_with(1, &[HOLD, "6"]);
         cluster.start_node(2);
         cluster.leader();

@@ -180,7 +180,13 @@ fn start(
     }
     // This network loses messages, as no connection does that stands.
     let resend_timeout = Duration::from_millis(300);
-    let config = NodeConfig { seed, resend_timeout, ..NodeConfig::new(id, members.clone()) };
+    // As in raft-rs, a majority wins the first election.
+    let config = NodeConfig {
+        seed,
+        resend_timeout,
+        bootstraps_with_majority: true,
+        ..NodeConfig::new(id, members.clone())
+    };
     let mut node = Node::new(config, recovery, LOG_ROOM_BYTES);
     if let Some(bug) = bug {
         node.seed_bug(bug);

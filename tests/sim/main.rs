@@ -6,6 +6,7 @@
 //! - [`world`]: the machines, their processes, the network and the event loop.
 //! - [`cluster`]: the clients, faults and invariants of a store of one group.
 //! - [`shards`]: those of several groups that move slots.
+//! - [`formation`]: those of voters with empty disks.
 //! - [`limits`]: those of a group that fills its disks.
 //! - [`links`]: those of a group whose links are slow, or drop large messages.
 //! - [`power`]: those of a group that acknowledges writes before a sync, and loses power.
@@ -24,6 +25,7 @@
 //! `KVORUM_SIM_BUG=VotesTwice` enables that bug in any of the runs above.
 
 mod cluster;
+mod formation;
 mod limits;
 mod links;
 mod power;
@@ -84,6 +86,7 @@ fn bug() -> Option<Bug> {
         [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS, &Bug::OF_LINKS].concat();
     let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
     let all = [&all[..], &Bug::OF_SHORTCUTS, &Bug::OF_DURABILITY, &Bug::OF_CLOCKS].concat();
+    let all = [&all[..], &Bug::OF_FORMATION].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

@@ -11,6 +11,7 @@ use std::thread;
 use kvorum::crash::injected_bugs::Bug;
 
 use crate::cluster::Cluster;
+use crate::formation::{self, Formation};
 use crate::limits::{self, Limits};
 use crate::links::{self, Links};
 use crate::power::{self, Power};
@@ -54,6 +55,7 @@ const WORLDS: &str = "worlds";
 fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
     let run = match seed & !COLD_SEEDS {
         seed if shards::has_seed(seed) => run_test::<Store>,
+        seed if formation::SEEDS.contains(&seed) => run_test::<Formation>,
         seed if limits::SEEDS.contains(&seed) => run_test::<Limits>,
         seed if links::SEEDS.contains(&seed) => run_test::<Links>,
         seed if power::SEEDS.contains(&seed) => run_test::<Power>,

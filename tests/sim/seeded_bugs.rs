@@ -43,6 +43,11 @@ fn every_seeded_bug_of_health_is_found() {
 }
 
 #[test]
+fn every_seeded_bug_of_formation_is_found() {
+    find_all(&Bug::OF_FORMATION, "sim/formation_witnesses.txt");
+}
+
+#[test]
 fn every_seeded_bug_of_limits_is_found() {
     find_all(&Bug::OF_LIMITS, "sim/limit_witnesses.txt");
 }
@@ -90,6 +95,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::ReadNotPinned | Bug::PinnedWriteResent => PINNED_SEEDS + LEASE_SEEDS,
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
         _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
+        _ if Bug::OF_FORMATION.contains(&bug) => crate::formation::SEEDS.start,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_SEARCH.contains(&bug) => crate::search::SEEDS.start,
         _ if Bug::OF_LINKS.contains(&bug) => crate::links::SEEDS.start,

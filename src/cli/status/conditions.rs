@@ -87,7 +87,7 @@ pub(super) fn has_unfit(named: &[Row], rows: &[Row]) -> bool {
         && named.iter().map(of).any(|it| !it.is_fit() && !it.has(Condition::Leaving))
 }
 
-fn of(row: &Row) -> Conditions {
+pub(super) fn of(row: &Row) -> Conditions {
     // A member of release 0.1.3 has only this field, which also shows the state without a delay.
     let of_tiering = match row.field("tiering") {
         Some("disk_full") => Condition::ValueDiskFull.row().name,

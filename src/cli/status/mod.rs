@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
+use kvorum_core::Formation;
 use kvorum_core::conditions::Condition;
 use kvorum_machine::polling::ask_all;
 use kvorum_machine::replies::{describe_error, pairs, remedy};
@@ -236,6 +237,11 @@ fn latest_members(rows: &[Row]) -> Option<&MembersLine> {
 
 /// Returns the numbers of running voters and of all voters, if too few run for a quorum.
 fn missing_quorum(rows: &[Row]) -> Option<(usize, usize)> {
+    running_voters(rows).filter(|(running, voters)| *running <= voters / 2)
+}
+
+/// Returns the numbers of running voters and of all voters.
+fn running_voters(rows: &[Row]) -> Option<(usize, usize)> {
     let line = latest_members(rows)?;
     let is_running = |id: NodeId| {
         let rejects = |row: &Row| match row.answer {
@@ -245,8 +251,20 @@ fn missing_quorum(rows: &[Row]) -> Option<(usize, usize)> {
         answered(rows, line).any(|other| other == id) || rows.iter().any(rejects)
     };
     let running = line.members.voters().filter(|voter| is_running(voter.id)).count();
-    let voters = line.members.voters().count();
-    (running <= voters / 2).then_some((running, voters))
+    Some((running, line.members.voters().count()))
+}
+
+/// Returns an empty server that waits for other voters. Those that run count only once it has the
+/// condition `no_leader`, because they have not answered yet at each ordinary first start.
+fn formation(rows: &[Row]) -> Option<(&str, Formation)> {
+    let waits = rows.iter().filter_map(|row| {
+        let ids = row.field("awaited_founders")?.split(',').filter_map(|id| id.parse().ok());
+        let is_lasting = conditions::of(row).has(Condition::NoLeader);
+        let runs = |id| rows.iter().any(|it| it.field("id").is_some() && it.id() == Some(id));
+        let awaited = Vec::from_iter(ids.map(NodeId).filter(|id| is_lasting || !runs(*id)));
+        (!awaited.is_empty()).then_some((row.server.as_str(), Formation { awaited }))
+    });
+    waits.min_by_key(|(_, formation)| formation.awaited.len())
 }
 
 fn has_had_leader(rows: &[Row]) -> bool {
@@ -265,6 +283,11 @@ fn no_leader_message(rows: &[Row], uptime: u64) -> String {
     let awaited = rows.iter().filter_map(|row| row.field("awaited_voters"));
     if let Some(voters) = awaited.filter(|it| !it.is_empty()).min_by_key(|it| it.len()) {
         return format!("no leader without node {voters}: {}", Condition::AwaitingVoters);
+    }
+    if let Some(((server, formation), (running, voters))) =
+        formation(rows).zip(running_voters(rows))
+    {
+        return format!("no leader: {running} of {voters} voters reachable; {server}: {formation}");
     }
     let Some((running, voters)) = missing_quorum(rows) else {
         return "no leader is elected yet; if this persists, check the logs of the nodes"

@@ -91,6 +91,7 @@ impl Raft {
             self.local.election_timer.retry_soon(self.local.now, &mut self.local.rng);
         }
         self.local.record_pre_vote(is_leader_dead);
+        self.local.end_pre_vote();
         self.local.election.become_pre_candidate(self.local.own_ballot());
         self.local.transitions.push_back(Transition::LeaderLost);
         let (end, term) = (*self.local.log.end(), Term(self.local.election.term().0 + 1));
@@ -131,11 +132,10 @@ impl Raft {
         self.local.transitions.push_back(Transition::NewTerm);
     }
 
-    /// Advances from pre-candidate to candidate, or from candidate to leader, once a majority
-    /// agrees.
+    /// Advances from pre-candidate to candidate, or from candidate to leader, once enough voters
+    /// agree.
     pub(super) fn win_election(&mut self) {
-        if self.local.election.role() == RaftRole::PreCandidate && self.local.election.is_granted()
-        {
+        if self.local.election.role() == RaftRole::PreCandidate && self.local.has_won_pre_vote() {
             self.start_election(self.local.events.pre_vote_reason());
         }
         let own_vote_is_durable = self.local.election.vote_lsn() <= self.local.log.durable_lsn();

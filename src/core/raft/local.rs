@@ -27,6 +27,8 @@ pub(super) struct Local {
     pub(super) config: RaftConfig,
     pub(super) election: Election,
     pub(super) election_timer: ElectionTimer,
+    /// The voters that have granted the last pre-vote for an [empty log](super::formation).
+    pub(super) empty_voters: Vec<NodeId>,
     /// The end of the last promise for a read lease; see [`Local::promised_until`].
     pub(super) promise_end: Option<Instant>,
     /// A leader that has stalled does not campaign before this time.

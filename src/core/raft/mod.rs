@@ -2,6 +2,7 @@
 //!
 //! - `role`: term, vote and role; `election`: campaigning, voting and stepping down, with the
 //!   `election_timer`; `transfer`: leadership transfer; `stall`: a leader that commits nothing.
+//! - `formation`: the first election of a cluster, which waits for all voters.
 //! - `log`: the in-memory log tail, with its `terms` and its disk `capacity`.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side; `local`: the state that both borrow.
@@ -26,6 +27,7 @@ mod election;
 mod election_timer;
 mod event;
 mod following;
+mod formation;
 mod health;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
@@ -85,6 +87,7 @@ pub(crate) use confirming::RoundDemand;
 pub use confirming::{Condition, Leadership};
 pub use dirty_flag::DirtyFlag;
 pub use event::{ClusterEvent, EventKind, EventReason};
+pub use formation::Formation;
 pub use health::{Health, HealthReport};
 pub use keepalive::Keepalive;
 pub use log::{EntryId, LogEnd, LogStart};
@@ -107,6 +110,7 @@ pub use unsynced::{SyncSetting, SyncState};
 /// The settings of Raft. [`NodeConfig`](crate::NodeConfig) describes them.
 pub(crate) struct RaftConfig {
     pub(crate) id: NodeId,
+    pub(crate) bootstraps_with_majority: bool,
     pub(crate) heartbeat: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) resend_timeout: Duration,
@@ -186,6 +190,7 @@ impl Raft {
             election_timer: ElectionTimer::new(config.election_timeout),
             log: Log::new(stored.log, 0),
             membership: Membership::new(config.id, stored.lists),
+            empty_voters: Vec::new(),
             promise_end: None,
             abstains_until: Instant::default(),
             clocks: Clocks::default(),

@@ -130,7 +130,7 @@ impl Election {
         }
     }
 
-    fn has_vote_of(&self, voter: NodeId) -> bool {
+    pub(super) fn has_vote_of(&self, voter: NodeId) -> bool {
         self.granted.iter().any(|(id, _)| *id == voter)
     }
 

@@ -41,6 +41,7 @@ fn start_with(id: NodeId, fsync: SyncSetting, stored: Stored) -> Raft {
     let lists = if stored.lists.is_empty() { lists(None) } else { stored.lists.clone() };
     let config = RaftConfig {
         id,
+        bootstraps_with_majority: false,
         heartbeat: Duration::from_millis(50),
         election_timeout: Duration::from_millis(300),
         resend_timeout: Duration::from_millis(300),
@@ -560,6 +561,7 @@ fn the_safer_setting_of_a_voter_outlasts_a_new_connection() {
     let setting = |id| if id == IDS[2] { SyncSetting::default() } else { RELAXED };
     let start = |id| start_with(id, setting(id), Stored::default());
     let mut cluster = Cluster { isolated: Some(IDS[2]), ..Cluster::new(start) };
+    cluster.member(IDS[0]).local.config.bootstraps_with_majority = true;
     connect_all(&mut cluster);
     for (isolated, level) in
         [(Some(IDS[2]), Level::Relaxed), (None, Level::Always), (Some(IDS[2]), Level::Always)]

@@ -227,6 +227,10 @@ pub enum Bug {
     StalledLeaderStays,
     /// The leader does not slow its writers for a member that gets a snapshot.
     OutrunsLaggingMember,
+    /// A majority of voters with empty logs elects a leader.
+    EmptyMajorityElects,
+    /// A voter with an empty log no longer waits for all voters once it has a term.
+    TermCountsAsData,
     /// The writers of a search index are not paused for its backlog.
     OutrunsIndex,
     /// A deleted key also remains among the written keys of a search index.
@@ -417,6 +421,9 @@ impl Bug {
 
     /// The bugs that need links which are slow, or drop large messages.
     pub const OF_LINKS: [Bug; 2] = [Bug::StalledLeaderStays, Bug::OutrunsLaggingMember];
+
+    /// The bugs that need voters with empty disks.
+    pub const OF_FORMATION: [Bug; 2] = [Bug::EmptyMajorityElects, Bug::TermCountsAsData];
 
     /// The bugs that need a search index.
     pub const OF_SEARCH: [Bug; 4] = [

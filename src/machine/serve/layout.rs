@@ -277,6 +277,10 @@ impl Layout {
             format!(
                 "--voters {voters} needs as many machines; list them with --member, or lower it"
             )
+        } else if self.settings.values.get("bootstrap_majority").is_some_and(|it| it == &["true"]) {
+            "--bootstrap-majority does not apply to machines; list only those that run in \
+             --member, and add the others with `kvorum machine add`"
+                .into()
         } else if secret_file.is_none() && (!self.is_alone() || self.first("peer_listen").is_some())
         {
             "machines with a peer address need a shared secret; give them the same \

@@ -53,7 +53,10 @@ pub fn ready(view: &View) -> Vec<Check> {
         Some(ShutdownReason::Removed) => Err("the cluster has removed this node".into()),
     };
     let leader = report.node.leader.map(|leader| format!("node {leader} is the leader"));
-    let leader = leader.ok_or_else(|| "no leader is known".to_owned());
+    let leader = leader.ok_or_else(|| match &report.formation {
+        Some(formation) => format!("no leader is known: {formation}"),
+        None => "no leader is known".to_owned(),
+    });
     // A restored or new group must be reachable in order to join its store.
     let suspension = report.suspension.filter(|cause| !is_joining(cause));
     let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
@@ -64,7 +67,8 @@ pub fn ready(view: &View) -> Vec<Check> {
         Err(refusal) => Err(refusal.message().to_owned()),
     };
     let conditions = report.conditions.iter().map(|condition| {
-        let ((problem, remedy), row) = (describe(condition, report.suspension), condition.row());
+        let (problem, remedy) = describe(condition, report.suspension, report.formation.as_ref());
+        let row = condition.row();
         let passes = row.serves >= Serves::Reads
             || condition == Condition::NotFormed && report.suspension.is_some();
         let mut finding = format!("{problem}; {remedy}");

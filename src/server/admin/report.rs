@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use kvorum_commands::{DatabaseUse, IndexFacts, MachineMemory, VersionFacts};
-use kvorum_core::NodeStatus;
 use kvorum_core::conditions::Conditions;
 use kvorum_core::delays::{Delay, Delays};
 use kvorum_core::limits::Gauge;
+use kvorum_core::{Formation, NodeStatus};
 use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
@@ -30,6 +30,8 @@ pub struct Report {
     pub node: NodeStatus,
     /// Its conditions.
     pub conditions: Conditions,
+    /// The voters for which it waits, if its log is empty.
+    pub formation: Option<Formation>,
     /// Whether it holds the read lease, if it is a leader with that setting.
     pub holds_read_lease: Option<bool>,
     /// The duration of its recent syncs of the log.
@@ -157,6 +159,7 @@ impl Report {
             id: node.config().id,
             node: node.status(),
             conditions: node.raft().health().conditions(),
+            formation: node.raft().formation(),
             holds_read_lease: turn.holds_read_lease(),
             sync_time: server.sync_times.recent(),
             round_trip: turn.round_trip(),

@@ -1,6 +1,7 @@
 //! The status page's warnings and their remedies: the node's conditions, and the early signs of
 //! further problems. The alerts in `docs/prometheus-alerts.yml` cover the same.
 
+use kvorum_core::Formation;
 use kvorum_core::conditions::Condition;
 use kvorum_core::limits::{Gauge, Resource};
 use kvorum_core::shards::without_code;
@@ -33,15 +34,20 @@ pub struct Warning {
 }
 
 /// Returns the problem and the remedy of a condition. The error of a `suspension` has the exact
-/// ones for the conditions of a whole group.
+/// ones for the conditions of a whole group, and a `formation` those for a missing leader.
 pub fn describe(
     condition: Condition,
     suspension: Option<&'static str>,
-) -> (&'static str, &'static str) {
+    formation: Option<&Formation>,
+) -> (String, &'static str) {
+    if let Some(formation) = formation.filter(|_| condition == Condition::NoLeader) {
+        return (formation.problem(), Formation::REMEDY);
+    }
     let exact =
         suspension.filter(|_| [Condition::Outdated, Condition::NotFormed].contains(&condition));
     let exact = exact.and_then(|error| without_code(error).split_once("; "));
-    exact.unwrap_or((condition.row().problem, condition.row().remedy))
+    let (problem, remedy) = exact.unwrap_or((condition.row().problem, condition.row().remedy));
+    (problem.to_owned(), remedy)
 }
 
 /// Returns all current warnings.
@@ -87,9 +93,9 @@ pub fn warnings(view: &View) -> Vec<Warning> {
 fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
     let report = &status.report;
     for condition in report.conditions.iter() {
-        let (problem, remedy) = describe(condition, report.suspension);
+        let (problem, remedy) = describe(condition, report.suspension, report.formation.as_ref());
         let cause = report.archive.as_ref().and_then(|archive| archive.cause_of(condition));
-        warn(capitalized(problem), &(capitalized(cause.unwrap_or(remedy)) + "."));
+        warn(capitalized(&problem), &(capitalized(cause.unwrap_or(remedy)) + "."));
     }
     for row in report.lasting_delays.iter().map(|it| it.row()) {
         warn(format!("Writes wait: {}", row.cause), &(capitalized(row.remedy) + "."));

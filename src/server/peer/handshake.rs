@@ -10,7 +10,7 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
 use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION, wire};
-use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_protocol::{LogIndex, NodeId, Term};
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 use socket2::{SockRef, TcpKeepalive};
@@ -307,6 +307,11 @@ impl Peers {
         now: &Now,
         node: &mut Node,
     ) -> Result<(), End> {
+        // Before its first term, this node has counted no vote or entry of the former directory,
+        // which may have been an empty one in the place of a volume.
+        if node.raft().term() == Term(0) && self.known.is_another(&theirs) {
+            self.known.forget(theirs.from);
+        }
         // A rebuild cannot retire the ids that its log has never seen. The list is that of the
         // rebuild only once this node has committed an entry after it.
         let is_lost = self.roster.list().get(theirs.from).is_none()

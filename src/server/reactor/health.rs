@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvorum_commands::PLACEMENT_RECORD;
 use kvorum_core::conditions::{Condition, Conditions, Serves};
-use kvorum_core::{Instant, Node, Now};
+use kvorum_core::{Formation, Instant, Node, Now};
 use kvorum_placement::Placement;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::Message as _;
@@ -25,14 +25,15 @@ pub struct HealthMonitor {
     pub evidence: EvidenceFile,
     checked_at: Instant,
     logged: Conditions,
+    logged_formation: Option<Formation>,
     /// When to notify the clients again, while the node cannot serve them.
     notice_at: Instant,
 }
 
 impl HealthMonitor {
     pub fn new(evidence: EvidenceFile) -> HealthMonitor {
-        let (checked_at, logged, notice_at) = Default::default();
-        HealthMonitor { evidence, checked_at, logged, notice_at }
+        let (checked_at, logged, logged_formation, notice_at) = Default::default();
+        HealthMonitor { evidence, checked_at, logged, logged_formation, notice_at }
     }
 
     /// Reacts to the core's last check, unless it has already.
@@ -53,10 +54,16 @@ impl HealthMonitor {
     fn log_changes(&mut self, node: &Node) {
         let conditions = node.raft().health().conditions();
         let before = std::mem::replace(&mut self.logged, conditions);
-        for condition in Conditions(before.0 ^ conditions.0).iter() {
+        let mut changed = Conditions(before.0 ^ conditions.0);
+        let formation = node.raft().formation().filter(|_| conditions.has(Condition::NoLeader));
+        if formation != self.logged_formation {
+            self.logged_formation.clone_from(&formation);
+            changed.set(Condition::NoLeader, true);
+        }
+        for condition in changed.iter() {
             let name = condition.row().name;
             if conditions.has(condition) {
-                let (problem, remedy) = describe(condition, node.suspension());
+                let (problem, remedy) = describe(condition, node.suspension(), formation.as_ref());
                 let awaited = node.raft().sync_state().awaited_voters();
                 let awaited = awaited.iter().filter(|_| condition == Condition::AwaitingVoters);
                 let nodes = String::from_iter(awaited.map(|id| format!("; node {id} is missing")));

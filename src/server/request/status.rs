@@ -166,6 +166,9 @@ fn line(turn: &TurnContext<'_>) -> String {
     if raft.health().conditions().has(Condition::AwaitingVoters) {
         line += &format!(" awaited_voters={}", list(raft.sync_state().awaited_voters()));
     }
+    if let Some(formation) = raft.formation() {
+        line += &format!(" awaited_founders={}", list(formation.awaited));
+    }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";
     }

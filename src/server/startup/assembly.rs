@@ -87,6 +87,7 @@ impl Prepared {
         warn_of_shared_eviction(&settings);
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
         warn_of_old_version(&config, &node);
+        warn_of_bootstrap(&settings, &node);
         configure(&mut node, &settings, &credentials);
         let snapshots = snapshots_config(
             &config,
@@ -214,6 +215,15 @@ fn join_memory_pool(
     Ok(Some(Box::new(pool.map_err(ServeError::system("open the machine's memory table"))?)))
 }
 
+fn warn_of_bootstrap(settings: &Settings, node: &Node) {
+    if settings.bootstrap_majority && node.raft().has_data() {
+        log::warn!(
+            "--bootstrap-majority is still set, so this node could form an empty cluster if its \
+             volume is missing at a later start; remove the setting"
+        );
+    }
+}
+
 fn warn_of_tiny_memory(config: &Config) {
     // memcached's `-m 64` means megabytes.
     if let Some(bytes @ ..65_536) = config.memory_bytes_max {
@@ -280,6 +290,8 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         read_lease: settings.read_lease,
         fsync: sync_setting(config),
         joins: start.joins,
+        // A root of machines needs a leader to register them, and serves no keys until all have.
+        bootstraps_with_majority: settings.bootstrap_majority || settings.supervised.is_some(),
         write_quorum: config.write_quorum,
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),

@@ -168,7 +168,7 @@ fn a_node_without_a_majority_names_no_master_and_announces_the_first_leader() {
     let mut subscriber = Resp::connect(cluster.address(1));
     ask(&mut subscriber, "READONLY");
     ask(&mut subscriber, "SUBSCRIBE +switch-master");
-    cluster.start_node(2);
+    cluster.start_node_with(2, &["--bootstrap-majority"]);
     assert_contains(&subscriber.next(), " mymaster 127.0.0.1 ");
 }
 

@@ -147,7 +147,7 @@ mod long {
         let mut cluster = Cluster::prepare(3, 0, &SHORT_TIMEOUT);
         cluster.keep_data_in(3, disk.path().join("data"));
         // The other two nodes start first, so that the node on the small disk becomes a follower.
-        (1..=2).for_each(|id| cluster.start_node(id));
+        (1..=2).for_each(|id| cluster.start_node_with(id, &["--bootstrap-majority"]));
         cluster.leader();
         cluster.start_node(3);
         let leader = cluster.leader();

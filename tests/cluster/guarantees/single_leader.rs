@@ -167,7 +167,7 @@ mod long {
     fn an_election_needs_a_majority() {
         for (voters, majority) in [(3, 2), (5, 3), (7, 4)] {
             let mut cluster = Cluster::prepare(voters, 0, &QUICK);
-            (1..majority).for_each(|id| cluster.start_node(id));
+            (1..majority).for_each(|id| cluster.start_node_with(id, &["--bootstrap-majority"]));
             // Long enough for many elections, if there could be any.
             let mut client = cluster.text(1);
             assert!(!client.raw().is_readable_within(Duration::from_millis(1000)));

@@ -19,7 +19,7 @@ fn third_node(flags: &[&str], expected: &str) {
     let temporary = tempfile::tempdir().unwrap();
     let secret = secret_file(temporary.path(), "right");
     let with = ["--cluster-secret-file", secret.to_str().unwrap()];
-    let mut cluster = Cluster::prepare(3, 0, &[]);
+    let mut cluster = Cluster::prepare(3, 0, &["--bootstrap-majority"]);
     cluster.start_node_with(1, &with);
     cluster.start_node_with(2, &with);
     cluster.leader_of(&[1, 2]);

@@ -562,6 +562,8 @@ fn start(setup: &Setup, snapshot: Option<&Snapshot>, disk: &Disk) -> Node {
         checkpoint_entries: setup.checkpoint_entries,
         slice_steps: setup.slice_steps,
         joins: setup.joins,
+        // The scripts show the ordinary election rules on empty logs.
+        bootstraps_with_majority: true,
         seed: u64::from(setup.id.0),
         ..NodeConfig::new(setup.id, members)
     };

@@ -7,7 +7,7 @@ use kvorum_protocol::Term;
 use super::{GROUP, World};
 use crate::memory_disk::Loss;
 use crate::world::time::{MILLISECOND, SECOND, Time};
-use crate::world::{Checked, Death, Place, ensure};
+use crate::world::{Checked, Death, Place, ensure, place_of};
 
 const CONVERGES: &str = "a healed cluster converges";
 
@@ -50,6 +50,12 @@ impl World {
     pub fn check_liveness(&mut self) -> Checked {
         let deadline = self.now + CONVERGE_MAX;
         self.run_for(LATE_MAX)?;
+        for place in self.places(GROUP) {
+            let waits = self.node(place).is_some_and(|node| node.raft().formation().is_some());
+            if waits && self.has_lost_a_first_voter() {
+                self.kill(place, Death::Process, MILLISECOND);
+            }
+        }
         let (leader, term) = loop {
             match self.converged_leader() {
                 Some(found) => break found,
@@ -78,6 +84,13 @@ impl World {
             self.require(highest == Some(term), "a healed cluster keeps its leader")?;
         }
         Ok(())
+    }
+
+    /// Whether damage may keep a voter from the first election. The operator then restarts the
+    /// others with `--bootstrap-majority`.
+    pub fn has_lost_a_first_voter(&self) -> bool {
+        let mut places = self.first_members(GROUP).voters().map(|voter| place_of(voter.id));
+        places.any(|place| self.machines[place].is_out || self.test.checks.lacks_former_end(place))
     }
 
     /// Runs for one more interval, unless the deadline of `rule` has passed.

@@ -233,6 +233,7 @@ impl Test for Cluster {
 
     fn configure(world: &mut World, place: Place, base: NodeConfig) -> NodeConfig {
         NodeConfig {
+            bootstraps_with_majority: world.has_lost_a_first_voter(),
             quorum_timeout: world.options.quorum_timeout,
             heartbeat: world.options.heartbeat,
             election_timeout: world.options.election_timeout,
