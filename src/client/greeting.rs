@@ -148,10 +148,15 @@ impl Home {
         connect: impl Fn(&[u8]) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         self.access.check(address)?;
+        // A node without a leader does not report a password as wrong.
+        let may_be_wrong = |failure: &Failure| {
+            failure.is_of_login()
+                || matches!(failure, Failure::Refused { code: Some(ErrorCode::NoLeader), .. })
+        };
         let result = match self.login() {
-            Some(login) => login.try_passwords(Failure::is_of_login, |password| {
-                connect(&self.opening_with(password))
-            }),
+            Some(login) => {
+                login.try_passwords(may_be_wrong, |password| connect(&self.opening_with(password)))
+            }
             None => connect(&self.opening()),
         };
         result.inspect_err(|failure| self.access.refused(address, failure))

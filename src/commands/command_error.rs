@@ -4,7 +4,7 @@ use kvorum_protocol::error::{DecodeError, ErrorCode};
 use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
 
-use crate::denials::Refusal;
+use crate::denials::{Refusal, USERS_OUTDATED};
 
 /// The most bytes of an unknown command and its arguments that Redis quotes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -126,6 +126,8 @@ pub fn code_of_refusal(reply: &[u8]) -> Option<ErrorCode> {
         ErrorCode::Denied
     } else if begins(&["NOAUTH "]) {
         ErrorCode::LoginRequired
+    } else if begins(&["TRYAGAIN "]) {
+        ErrorCode::NoLeader
     } else if begins(&["ERR unknown command ", "ERR unknown subcommand "]) {
         ErrorCode::UnknownCommand
     } else {
@@ -201,6 +203,9 @@ impl CommandError<'_> {
             }
             CommandError::Refused(Refusal::LoginRequired) => {
                 b"NOAUTH Authentication required.".into()
+            }
+            CommandError::Refused(Refusal::UsersOutdated) => {
+                format!("TRYAGAIN {USERS_OUTDATED}").into()
             }
             CommandError::Refused(Refusal::Denied(denial)) => format!("NOPERM {denial}").into(),
             CommandError::Missing(kind, word) => {

@@ -145,11 +145,17 @@ pub enum Reason {
     Channel,
 }
 
+/// The error of a node that would deny a client by users that may be outdated.
+pub const USERS_OUTDATED: &str = "cannot authenticate the client, because this node has no data or \
+    no leader, and its users may be outdated; try again, or use another node";
+
 /// Why a command is refused before anything is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The client must authenticate first.
     LoginRequired,
+    /// The client may need no authentication, but this node's users may be outdated.
+    UsersOutdated,
     /// The user lacks permission.
     Denied(Denial),
 }

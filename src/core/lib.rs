@@ -85,7 +85,7 @@ pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;
 pub use replicated::{ReplicatedState, SnapshotWalk, Versions, limits};
 pub use requests::admission::AdmissionState;
-pub use requests::authorization::{Authentication, Principal};
+pub use requests::authorization::{Authentication, Principal, UndecidedUsers};
 pub use requests::replica_wait::Wait;
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;

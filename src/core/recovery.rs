@@ -18,7 +18,7 @@ use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::{self, Tier, Tiering};
 
 use crate::raft::{DirtyFlag, EntryId, LogEnd, LogStart, Terms};
-use crate::requests::authorization::last_user_change_in;
+use crate::requests::authorization::UndecidedUsers;
 use crate::snapshot::SnapshotHead;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
@@ -429,11 +429,10 @@ impl Recovery {
         earlier.iter().rev().find_map(|(_, list)| list.get(id)).filter(|_| is_open)
     }
 
-    /// Returns the last entry that may change users and is not known to be committed, or 0.
-    /// Permissions are uncertain until that entry is committed or truncated.
+    /// Returns the user changes that are not known to be committed, if there are any.
     #[must_use]
-    pub fn open_change_of_users(&self) -> LogIndex {
-        self.log.uncommitted.iter().rev().find_map(last_user_change_in).unwrap_or_default()
+    pub fn undecided_users(&self) -> Option<UndecidedUsers> {
+        UndecidedUsers::find(&self.state.store, self.log.uncommitted.iter())
     }
 
     /// Returns the highest cluster version among the entries not known to be committed, or 0.
@@ -521,7 +520,7 @@ mod tests {
         let mut recovery = Recovery::new(1);
         read(&mut recovery, 1, &[gap.seal(Term(1), LogTimeMs(1), 0).unwrap()]);
         assert_eq!(recovery.log.uncommitted.len(), 1);
-        assert_eq!(recovery.open_change_of_users(), LogIndex(0));
+        assert!(recovery.undecided_users().is_none());
     }
 
     #[test]

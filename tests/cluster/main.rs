@@ -6,6 +6,7 @@ mod clients;
 mod conditions;
 mod details;
 mod durability;
+mod empty_members;
 mod events;
 mod examples;
 mod failover;

@@ -10,10 +10,12 @@
 //!   Meanwhile the shell [refuses](crate::Node::refuse_reads) the reads that are no longer
 //!   permitted.
 
-use kvorum_commands::acl::{DEFAULT, User};
+use kvorum_commands::acl::{DEFAULT, User, changed_default};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::shards::{Envelope, Step};
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::shards::{Envelope, Step, Users};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
+use kvorum_state::store::Store;
 
 use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::refusal::Refusal;
@@ -98,15 +100,55 @@ pub(crate) fn changes_users(command: &Command<'_>) -> bool {
         Some(name) if name.eq_ignore_ascii_case(b"acl") => {
             words.next().is_some_and(|name| !name.eq_ignore_ascii_case(b"run"))
         }
-        Some(name) if name.eq_ignore_ascii_case(b"shard") => announces_users(command),
+        Some(name) if name.eq_ignore_ascii_case(b"shard") => announced_users(command).is_some(),
         _ => false,
     }
 }
 
 #[cold]
-fn announces_users(command: &Command<'_>) -> bool {
-    let step = envelope_of::<Envelope>(command).and_then(|envelope| envelope.step);
-    matches!(step, Some(Step::Announce(announcement)) if announcement.users.is_some())
+fn announced_users(command: &Command<'_>) -> Option<Users> {
+    match envelope_of::<Envelope>(command)?.step? {
+        Step::Announce(announcement) => announcement.users,
+        _ => None,
+    }
+}
+
+/// The user changes in a recovered log that are not known to be committed. Any of them may have
+/// been acknowledged, or may be truncated.
+#[derive(Debug)]
+pub struct UndecidedUsers {
+    /// The index of the last change.
+    pub last: LogIndex,
+    /// The rules of the `default` user before the first change, and after each one.
+    pub defaults: Vec<User>,
+}
+
+impl UndecidedUsers {
+    /// Finds the changes in the batches that follow the state of `store`.
+    pub(crate) fn find<'a>(
+        store: &Store,
+        batches: impl Iterator<Item = &'a Batch>,
+    ) -> Option<UndecidedUsers> {
+        let parse = |rules: Option<&[u8]>| rules.map_or_else(User::initial_default, User::parse);
+        let applied = parse(store.item(USERS, DEFAULT.as_bytes()).map(|item| item.value()));
+        let (mut last, mut defaults) = (None, vec![applied]);
+        let entries = batches.flat_map(Batch::entries);
+        for (index, command) in entries.filter(|(_, command)| changes_users(command)) {
+            let changed = match (announced_users(&command), command.op, defaults.last()) {
+                (Some(Users { users, .. }), ..) => {
+                    let default = users.iter().find(|user| user.name == DEFAULT.as_bytes());
+                    Some(parse(default.map(|user| &user.rules[..])))
+                }
+                (None, Op::Call(call), Some(before)) => {
+                    changed_default(before, Args::new().load(call))
+                }
+                _ => None,
+            };
+            defaults.extend(changed);
+            last = Some(index);
+        }
+        Some(UndecidedUsers { last: last?, defaults })
+    }
 }
 
 /// Returns the last entry of a batch that may change users.

@@ -12,7 +12,8 @@
 //! its user. Otherwise an attacker could guess against the cache, and hang up on each delay.
 //!
 //! Before it refuses a password, the node catches up with the leader, because the user may be newer
-//! than the node's state.
+//! than the node's state. If that fails, the refusal is [inconclusive](Logins::has_caught_up), but
+//! is throttled in the same way.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashSet, VecDeque};
@@ -148,6 +149,8 @@ pub struct Logins {
     unconfirmed: Vec<Failure>,
     confirming: Vec<Failure>,
     confirmed: Vec<Failure>,
+    /// Whether the last catch-up has succeeded.
+    has_caught_up: bool,
     /// Work for the hash thread.
     jobs: Vec<Job>,
     /// Connections to be served again.
@@ -257,8 +260,14 @@ impl Logins {
     }
 
     /// Notes that the read has ended.
-    pub fn end_catch_up(&mut self) {
+    pub fn end_catch_up(&mut self, has_succeeded: bool) {
+        self.has_caught_up = has_succeeded;
         self.confirmed.append(&mut self.confirming);
+    }
+
+    /// Whether the passwords that are refused now were checked against the current users.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up
     }
 
     /// Schedules the refusal of a wrong password. The connection is refused only if the hashes of
@@ -365,7 +374,7 @@ mod tests {
     fn turn(logins: &mut Logins, now: u64) -> Vec<(u64, Answer)> {
         logins.take_jobs().into_iter().for_each(|job| logins.on_result(fail(job)));
         if logins.begin_catch_up() {
-            logins.end_catch_up();
+            logins.end_catch_up(true);
         }
         logins.take_answers(at(now))
     }
@@ -452,7 +461,7 @@ mod tests {
         assert!(logins.begin_catch_up());
         assert_eq!((logins.take_answers(at(4000)), logins.deadline()), (vec![], Instant::NEVER));
         logins.note_changed_users();
-        logins.end_catch_up();
+        logins.end_catch_up(true);
         assert_eq!(logins.take_answers(at(4000)), [checked(2, 2, Verdict::Wrong)]);
         let throttle = &logins.throttles[&Some((HERE, None))];
         assert!(throttle.failures == 0 && !throttle.is_closed());

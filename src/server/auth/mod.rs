@@ -12,9 +12,10 @@ use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, User};
+use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, Refusal, User};
 use kvorum_console::PublishedUsers;
-use kvorum_core::{Authentication, Node, Principal};
+use kvorum_core::shards::FORMING;
+use kvorum_core::{Authentication, Node, Principal, UndecidedUsers};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, NodeId, Request};
@@ -90,6 +91,8 @@ pub struct Access {
     /// `None` if the client must authenticate first.
     account: Option<Rc<Account>>,
     has_logged_in: bool,
+    /// Whether the client may have a user once this node's users [are known](Users::are_known).
+    pub is_undecided: bool,
     /// The barrier that confirms a [provisional](confirmations) login.
     pub unconfirmed_until: Option<u64>,
     /// Whether its commands need authorization. False for an unrestricted user.
@@ -118,6 +121,7 @@ impl Access {
         Access {
             account,
             has_logged_in,
+            is_undecided: false,
             unconfirmed_until,
             is_restricted,
             is_checked,
@@ -209,6 +213,11 @@ impl Access {
     pub fn needs_login(&self) -> bool {
         self.account.is_none()
     }
+
+    /// Returns the refusal of a client that [needs a login](Access::needs_login).
+    pub fn login_refusal(&self) -> Refusal {
+        if self.is_undecided { Refusal::UsersOutdated } else { Refusal::LoginRequired }
+    }
 }
 
 /// All users, and the logins of this node.
@@ -218,9 +227,10 @@ pub struct Users {
     seen: Option<u64>,
     /// How often `accounts` was built.
     generation: u64,
-    /// The index of an undecided user change at the end of the log at startup, or 0. No client is
-    /// admitted anonymously until it is decided.
-    awaited: LogIndex,
+    /// The user changes at the end of the log at startup, until they are applied or truncated.
+    undecided: Option<UndecidedUsers>,
+    /// Whether the node had not received the store's users when `accounts` was built.
+    lacks_data: bool,
     /// `--require-login`.
     requires_login: bool,
     /// The hashes of the accepted forms of the password in `--password-file`.
@@ -246,14 +256,18 @@ impl fmt::Debug for Users {
 
 impl Users {
     /// Creates a table without users until the state is [loaded](Users::reload). `passwords` are
-    /// the hashes of this node's password for `default`, and `awaited` is the user change that must
-    /// be [decided](kvorum_core::Recovery::open_change_of_users) first.
-    pub fn new(requires_login: bool, passwords: Vec<String>, awaited: LogIndex) -> Users {
+    /// the hashes of this node's password for `default`.
+    pub fn new(
+        requires_login: bool,
+        passwords: Vec<String>,
+        undecided: Option<UndecidedUsers>,
+    ) -> Users {
         Users {
             accounts: HashMap::new(),
             seen: None,
             generation: 0,
-            awaited,
+            undecided,
+            lacks_data: true,
             requires_login,
             passwords,
             denials: Denials::default(),
@@ -270,14 +284,18 @@ impl Users {
         // While loading, the state has no users, which would grant every client full access.
         !node.replicated().is_loading()
             && (self.seen != Some(node.replicated().users_print())
-                || self.awaited > LogIndex(0) && self.is_decided(node))
+                || self.undecided.as_ref().is_some_and(|it| is_decided(it, node))
+                || self.lacks_data && !lacks_data(node))
     }
 
-    /// Whether there is a leader, and the awaited entry is applied or truncated.
-    #[cold]
-    fn is_decided(&self, node: &Node) -> bool {
-        let has_leader = node.status().leader.is_some();
-        has_leader && (node.applied() >= self.awaited || node.status().last < self.awaited)
+    /// Whether this node has the store's users, and its log has no undecided change of them.
+    pub fn are_known(&self) -> bool {
+        !self.lacks_data && self.undecided.is_none()
+    }
+
+    /// Whether this node has not received the store's users yet.
+    pub fn lacks_data(&self) -> bool {
+        self.lacks_data
     }
 
     /// Reloads the users from the state.
@@ -285,9 +303,8 @@ impl Users {
         let (store, users) = (node.store(), node.replicated().users_print());
         self.seen = Some(users);
         self.generation += 1;
-        if self.is_decided(node) {
-            self.awaited = LogIndex(0);
-        }
+        self.undecided.take_if(|it| is_decided(it, node));
+        self.lacks_data = lacks_data(node);
         let default = Account::implicit(DEFAULT, users);
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
         let mut stored = HashMap::new();
@@ -361,6 +378,12 @@ impl Users {
             && (!is_default || self.passwords.is_empty())
     }
 
+    /// Whether this node admits anonymous clients if `default` has these rules.
+    fn admits_anonymous(&self, default: &User) -> bool {
+        let is_open = default.is_on() && default.needs_no_password();
+        is_open && !self.requires_login && self.passwords.is_empty()
+    }
+
     /// Whether clients are served without authentication.
     pub fn allows_anonymous(&self) -> bool {
         self.anonymous_access().account.is_some()
@@ -379,10 +402,20 @@ impl Users {
 
     /// Returns the access of an unauthenticated client.
     pub fn anonymous_access(&self) -> Access {
-        let is_known = self.awaited == LogIndex(0);
-        let default = self.account(DEFAULT.as_bytes()).filter(|_| is_known);
-        let default = default.filter(|account| account.user.is_on() && self.is_open(account));
-        Access::new(default.cloned(), false)
+        let default = self.account(DEFAULT.as_bytes());
+        let default = default.filter(|account| self.admits_anonymous(&account.user));
+        let Some(UndecidedUsers { defaults, .. }) = &self.undecided else {
+            return Access::new(default.cloned(), false);
+        };
+        // The client gets only the permissions that it has however the changes are decided.
+        let account = default.and_then(|applied| {
+            let user = strictest(&applied.user, defaults).filter(|it| self.admits_anonymous(it))?;
+            // The roles are left out, because they may have changed too.
+            let (name, etcd, user) = (DEFAULT.into(), user.etcd().clone(), user.clone());
+            Some(Rc::new(Account { name, user, etcd, ..**applied }))
+        });
+        let is_undecided = account.is_none() && defaults.iter().any(|it| self.admits_anonymous(it));
+        Access { is_undecided, ..Access::new(account, false) }
     }
 
     /// Recomputes a client's access after the users have changed. Returns `None` if the connection
@@ -408,8 +441,9 @@ impl Users {
 
     /// Returns the access of an etcd call without credentials.
     pub fn anonymous_etcd_access(&self) -> Access {
-        let (anonymous, default) = (self.anonymous_access(), self.account(DEFAULT.as_bytes()));
-        let may_open = self.awaited == LogIndex(0) && !self.requires_login;
+        let anonymous = self.anonymous_access();
+        let default = anonymous.account.as_ref().or_else(|| self.account(DEFAULT.as_bytes()));
+        let may_open = self.undecided.is_none() && !self.requires_login;
         match default.and_then(|it| Some((it, it.user.etcd().needs_login()?))) {
             Some((_, true)) => Access::new(None, false),
             // It must not change users, which would give it the data of the other ports.
@@ -464,10 +498,15 @@ impl Users {
         let Some(account) = account.filter(|_| password.len() <= PASSWORD_BYTES_MAX) else {
             return Some(Vec::new());
         };
+        let is_default = &*account.name == DEFAULT;
         if self.is_open(account) {
-            return None;
+            // An undecided change that has closed the user may have been acknowledged.
+            let versions = self.undecided.iter().filter(|_| is_default).flat_map(|it| &it.defaults);
+            let is_closed = versions.clone().any(|user| !self.admits_anonymous(user));
+            let hashes = versions.filter(|user| user.is_on()).flat_map(User::passwords);
+            return is_closed.then(|| hashes.map(Into::into).collect());
         }
-        let own = self.passwords.iter().filter(|_| &*account.name == DEFAULT);
+        let own = self.passwords.iter().filter(|_| is_default);
         Some(account.user.passwords().chain(own.map(String::as_str)).map(Into::into).collect())
     }
 
@@ -475,6 +514,29 @@ impl Users {
     pub fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
         keyed_hash(&self.secret, words)
     }
+}
+
+/// Whether there is a leader, and the last of the changes is applied or truncated.
+#[cold]
+fn is_decided(UndecidedUsers { last, .. }: &UndecidedUsers, node: &Node) -> bool {
+    node.leader().is_some() && (node.applied() >= *last || node.status().last < *last)
+}
+
+/// Whether a node is empty, or its store has not formed.
+#[cold]
+fn lacks_data(node: &Node) -> bool {
+    !node.raft().has_data() && !node.raft().membership().is_alone()
+        || node.awaits_machines()
+        || node.suspension() == Some(FORMING)
+}
+
+/// Returns the version of the `default` user that permits no more than any other. Returns `None` if
+/// several versions have different restrictions.
+fn strictest<'a>(applied: &'a User, others: &'a [User]) -> Option<&'a User> {
+    let initial = User::initial_default();
+    let mut restricted = others.iter().chain([applied]).filter(|user| **user != initial);
+    let first = restricted.next().unwrap_or(applied);
+    restricted.all(|user| user == first).then_some(first)
 }
 
 /// Derives a password for one purpose from a secret.

@@ -9,6 +9,7 @@ use kvorum_tls::Session;
 
 use super::{CloseState, Connection, Next};
 use crate::admission::TOO_MANY_OF_USER;
+use crate::auth::Users;
 use crate::frontends::{Frontend, Port};
 use crate::output::OutboxPool;
 use crate::request::{Login, Pause, Served, TurnContext};
@@ -123,10 +124,17 @@ impl Connection {
         None
     }
 
+    /// Notes that the user of the client's certificate may still arrive at this node.
+    pub(super) fn await_certified_user(&mut self, users: &Users) {
+        self.client.access.is_undecided |= self.client.access.needs_login() && !users.are_known();
+    }
+
     /// Authenticates the user that a trusted certificate names, if that user exists.
     fn log_in_by_certificate(&mut self, turn: &mut TurnContext<'_>) {
         let Some(name) = self.stream.session().and_then(Session::user) else { return };
-        let Some(access) = turn.server.users.admit(&name) else { return };
+        let Some(access) = turn.server.users.admit(&name) else {
+            return self.await_certified_user(&turn.server.users);
+        };
         let login = self.client.switch_user(turn.server, access, turn.now.monotonic);
         let outcome = if login == Login::Done {
             DONE

@@ -17,12 +17,13 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use kvorum_commands::SocketFacts;
+use kvorum_commands::acl::USERS_OUTDATED;
 use kvorum_core::Instant;
 use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{ErrorCode, Limits, LogIndex, Request, Response};
 use kvorum_state::store::Item;
-use kvorum_tls::{SESSION_BYTES, Stream};
+use kvorum_tls::{SESSION_BYTES, Session, Stream};
 use mio::net::TcpStream;
 
 use crate::admission::{BufferSizes, HANDSHAKE_MAX};
@@ -493,7 +494,13 @@ impl Connection {
         if at_least.max(self.inbox.len()) <= BYTES_BEFORE_LOGIN_MAX {
             return;
         }
-        self.frontend.encode_unauthenticated(self.outbox.buffer(pool));
+        let out = self.outbox.buffer(pool);
+        if self.client.access.is_undecided {
+            let error = Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED };
+            self.frontend.encode_fatal(&error, out);
+        } else {
+            self.frontend.encode_unauthenticated(out);
+        }
         self.inbox = Vec::new();
         self.pause = Pause::Close;
     }
@@ -524,10 +531,15 @@ impl Connection {
         let modes = self.frontend.modes();
         let listens = watches || modes.is_subscribed || modes.is_tracking;
         let renewed = users.renew(&self.client.access, listens);
-        // A service checks the users of its requests itself.
-        let stays_open = renewed.is_some() || self.frontend.service().is_some();
+        let (mut stays_open, was_undecided) = (renewed.is_some(), self.client.access.is_undecided);
         self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
-        stays_open
+        if was_undecided && let Some(name) = self.stream.session().and_then(Session::user) {
+            // A certificate authenticates only in the handshake, so the client must reconnect.
+            stays_open &= users.admit(&name).is_none();
+            self.await_certified_user(users);
+        }
+        // A service checks the users of its requests itself.
+        stays_open || self.frontend.service().is_some()
     }
 }
 

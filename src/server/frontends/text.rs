@@ -1,6 +1,5 @@
 //! Serves the text protocol: one reply line for each request line, in order.
 
-use kvorum_commands::acl::Refusal;
 use kvorum_commands::{Mode, command_of};
 use kvorum_memcached::{Action, Context, Decoded, Decoder};
 use kvorum_protocol::limits::Limits;
@@ -213,8 +212,10 @@ impl TextFrontend {
                     continue;
                 }
                 Err(None) if client.access.needs_login() => {
-                    turn.count_refusal(ErrorCode::LoginRequired);
-                    let response = refusal_response(&Refusal::LoginRequired, &mut message);
+                    let response = refusal_response(&client.access.login_refusal(), &mut message);
+                    if let Response::Error { code, .. } = response {
+                        turn.count_refusal(code);
+                    }
                     self.replies.reply(out, |out| text::encode(out, Shape::Done, &response));
                 }
                 Err(None) => self.replies.reply(out, text::encode_help),

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::acl::{DEFAULT, uses_leases};
+use kvorum_commands::acl::{DEFAULT, USERS_OUTDATED, uses_leases};
 use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
@@ -339,6 +339,9 @@ impl ClientState {
                     let answer = shards::note_denied(shards, &mut recorder, user, password.0);
                     let message = answer.unwrap_or(LOGIN_FAILED);
                     Response::Error { code: ErrorCode::Denied, message }
+                }
+                Some(Login::UsersOutdated) => {
+                    Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED }
                 }
                 Some(Login::TooMany) => {
                     Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }

@@ -1,7 +1,7 @@
 //! Authentication and authorization of a connection, for all protocols. Each command of a
 //! restricted user is checked; unrestricted users skip the check.
 
-use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal};
+use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal, USERS_OUTDATED};
 use kvorum_core::Instant;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
@@ -33,6 +33,8 @@ pub enum Login {
     Done,
     /// The user is unknown or disabled, or the password is wrong.
     Denied,
+    /// This node cannot accept the password, but its users may be outdated.
+    UsersOutdated,
     /// The user has reached its connection limit.
     TooMany,
 }
@@ -102,7 +104,10 @@ impl ClientState {
     #[inline]
     pub fn refusal_of(&self, args: Arguments<'_>, database: u8) -> Option<Refusal> {
         if self.access.is_restricted {
-            acl::authorize(self.access.rules(), args, database)
+            match acl::authorize(self.access.rules(), args, database)? {
+                Refusal::LoginRequired => Some(self.access.login_refusal()),
+                refusal => Some(refusal),
+            }
         } else {
             None
         }
@@ -129,7 +134,7 @@ impl ClientState {
         let user = match self.access.rules() {
             _ if matches!(request, Request::Auth { .. }) => return None,
             Some(user) => user,
-            None => return Some(Refusal::LoginRequired),
+            None => return Some(self.access.login_refusal()),
         };
         let denial = user.permits_request(request).err()?;
         self.note_denial(turn, self.user(), &denial, Context::TopLevel);
@@ -237,16 +242,16 @@ impl ClientState {
             Some(Verdict::Correct) => users.confirmations.ask(ticket),
             Some(verdict) => {
                 let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
+                let (login, cause) = match users.logins.has_caught_up() && !users.lacks_data() {
+                    true => (Login::Denied, "wrong password or unknown user"),
+                    false => (Login::UsersOutdated, "this node has no data or no leader"),
+                };
                 // Repeats are not throttled, and would flood the log.
                 if verdict == Verdict::Wrong {
-                    log::warn!(
-                        "{}: authentication failed for user {name:?}: wrong password or unknown \
-                         user",
-                        self.peer
-                    );
+                    log::warn!("{}: authentication failed for user {name:?}: {cause}", self.peer);
                 }
                 users.denials.note_login(&name, &self.describe(), turn.now.wall_ms);
-                return Some(Login::Denied);
+                return Some(login);
             }
         }
         self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));
@@ -396,6 +401,9 @@ pub fn refusal_response<'w>(refusal: &Refusal, message: &'w mut String) -> Respo
             code: ErrorCode::LoginRequired,
             message: "authentication required; send AUTH user password",
         },
+        Refusal::UsersOutdated => {
+            Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED }
+        }
         Refusal::Denied(denial) => {
             *message = denial.to_string();
             if denial.reason == Reason::Database {

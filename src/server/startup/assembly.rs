@@ -83,7 +83,7 @@ impl Prepared {
         let Prepared { credentials, opened, mut ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
-        let awaited = data.recovery.open_change_of_users();
+        let undecided = data.recovery.undecided_users();
         warn_of_shared_eviction(&settings);
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
         warn_of_old_version(&config, &node);
@@ -113,7 +113,7 @@ impl Prepared {
             values.audit.get_or_init(|| file.clone());
         }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
-        let users = Users::new(config.require_login, credentials.passwords, awaited);
+        let users = Users::new(config.require_login, credentials.passwords, undecided);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = settings.redis;

@@ -167,6 +167,18 @@ fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     }
 }
 
+/// Returns the rules that an `ACL` command would give the `default` user. Returns `None` if the
+/// command is invalid, or does not set that user.
+#[must_use]
+pub fn changed_default(before: &User, args: Arguments<'_>) -> Option<User> {
+    if args.len() < 3 || !is(args.get(1), "setuser") || args.get(2) != DEFAULT.as_bytes() {
+        return None;
+    }
+    let mut user = before.clone();
+    modifiers(args).ok()?.iter().try_for_each(|modifier| user.change(modifier)).ok()?;
+    Some(user)
+}
+
 /// Returns whether a user can authenticate and change users.
 fn administers(user: &User) -> bool {
     let can_log_in = user.needs_no_password() || user.passwords().len() > 0;

@@ -2,7 +2,7 @@
 //! connection among users.
 
 use kvorum_commands::AuditClass;
-use kvorum_commands::acl::DEFAULT;
+use kvorum_commands::acl::{DEFAULT, USERS_OUTDATED};
 use kvorum_consul::Response;
 use kvorum_protocol::ErrorCode;
 
@@ -50,12 +50,17 @@ impl Credentials {
         }
         // The start of any other token is a part of a password, and must not be logged as a name.
         let named = token.split_once(':').filter(|(name, _)| users.has(name.as_bytes()));
+        let may_have_user = anonymous.is_none() || token.contains(':');
         let login = if named.is_some() || anonymous.is_none() && !token.is_empty() {
             let (name, password) = named.unwrap_or((DEFAULT, token));
             let Some(login) = client.log_in(host, name.as_bytes(), password.as_bytes()) else {
                 return Ok(None);
             };
-            let outcome = if login == Login::Done { DONE } else { ErrorCode::Denied.word() };
+            let outcome = match login {
+                Login::Done => DONE,
+                Login::UsersOutdated => ErrorCode::NoLeader.word(),
+                _ => ErrorCode::Denied.word(),
+            };
             client.audit(
                 host,
                 name,
@@ -66,7 +71,11 @@ impl Credentials {
             login
         } else {
             let certified = client.endpoint.certified.as_ref().and_then(|name| users.admit(name));
-            certified.map_or(Login::Denied, |access| client.switch_user(host, access))
+            match certified {
+                Some(access) => client.switch_user(host, access),
+                None if may_have_user && !users.are_known() => Login::UsersOutdated,
+                None => Login::Denied,
+            }
         };
         let mut accept = |is_anonymous, access| {
             self.0 = Some(Accepted { token: token.to_owned(), generation, is_anonymous });
@@ -75,6 +84,9 @@ impl Credentials {
         match login {
             Login::Done => accept(false, Some(client.access().without_quota())),
             Login::TooMany => Err(Response::text(429, TOO_MANY_OF_USER)),
+            Login::UsersOutdated => {
+                Err(Response::text(500, format!("No cluster leader: {USERS_OUTDATED}")))
+            }
             Login::Denied if anonymous.is_some() => accept(true, anonymous),
             Login::Denied if token.is_empty() => {
                 Err(Response::denied("send USER:PASSWORD as the token"))

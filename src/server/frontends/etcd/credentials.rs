@@ -49,6 +49,7 @@ impl Credentials {
         host: &mut Host<'_>,
     ) -> Result<Rc<Access>, Error> {
         let (users, generation) = (host.users(), host.users().generation());
+        let users_are_known = users.are_known();
         let Some(token) = token else {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
                 let anonymous = Some(users.anonymous_etcd_access()).filter(|it| !it.needs_login());
@@ -56,10 +57,10 @@ impl Credentials {
                 if let Some(access) = anonymous.as_ref().filter(|_| client.access().needs_login()) {
                     count_connection(access, client, host)?;
                 }
-                let error = if self.certified.is_some() {
-                    Error::PermissionDenied
-                } else {
-                    Error::UserEmpty
+                let error = match self.certified {
+                    _ if !users_are_known => Error::NoLeader,
+                    Some(_) => Error::PermissionDenied,
+                    None => Error::UserEmpty,
                 };
                 return anonymous.map(Rc::new).ok_or(error);
             };
@@ -143,9 +144,12 @@ impl Caller {
         self.access.clone()
     }
 
-    /// Whether the call has no user, although it has credentials.
+    /// Whether the call has no user, but may have one in a later state.
     pub fn has_unknown_user(&self) -> bool {
-        matches!(self.access, Err(Error::InvalidAuthToken | Error::PermissionDenied))
+        matches!(
+            self.access,
+            Err(Error::InvalidAuthToken | Error::PermissionDenied | Error::NoLeader)
+        )
     }
 
     /// Returns the user's permissions, or the reason why the call has no user.

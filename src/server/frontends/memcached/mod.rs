@@ -11,6 +11,7 @@ mod values;
 
 use std::rc::Rc;
 
+use kvorum_commands::acl::USERS_OUTDATED;
 use kvorum_commands::command_of;
 use kvorum_memcached::{
     Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, RequestResult,
@@ -260,6 +261,13 @@ impl MemcachedFrontend {
                 true => Ok(()),
                 false => self.call(exchange, operation, scratch),
             },
+            // The decoder has expected a login, which the client may not need.
+            Action::Reply(RequestResult::Failed(_)) | Action::Close(RequestResult::Failed(_))
+                if exchange.client.access.is_undecided =>
+            {
+                self.refuse(exchange, ErrorCode::NoLeader, USERS_OUTDATED)?;
+                Err(Pause::Close)
+            }
             Action::Reply(outcome) | Action::Close(outcome) => {
                 self.reply(exchange, *outcome);
                 if matches!(action, Action::Close(_)) { Err(Pause::Close) } else { Ok(()) }

@@ -62,10 +62,12 @@ impl MemcachedFrontend {
         operation: &Operation<'_>,
     ) -> Result<bool, Pause> {
         let users = &exchange.turn.server.users;
-        let credentials = operation.credentials(exchange.style).filter(|_| users.is_configured());
+        let may_have_users = users.is_configured() || users.lacks_data();
+        let credentials = operation.credentials(exchange.style).filter(|_| may_have_users);
         if let Some((user, password)) = credentials {
+            let may_exist = users.has(user) || users.lacks_data();
             let is_declared = !self.is_past_login
-                && (operation.keys.eq([LOGIN_KEY]) || users.has(user) && operation.keys.eq([user]));
+                && (operation.keys.eq([LOGIN_KEY]) || may_exist && operation.keys.eq([user]));
             if is_declared || users.hashes(user, password).is_some_and(|all| !all.is_empty()) {
                 if !self.replies.is_empty() {
                     return Err(Pause::Replies);

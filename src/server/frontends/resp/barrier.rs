@@ -2,6 +2,7 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered. The commands
 //! after it wait too, unless it is [deferred](super::reports).
 
+use kvorum_commands::acl::USERS_OUTDATED;
 use kvorum_commands::{
     After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
     code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
@@ -28,6 +29,26 @@ const NOT_CAUGHT_UP: &str =
 
 const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
     request on; send it to the leader\r\n";
+
+/// Returns the error of an `AUTH` or a `HELLO` whose cause is not its password.
+fn login_error(
+    client: &ClientState,
+    turn: &TurnContext<'_>,
+    args: Arguments<'_>,
+    login: Option<Login>,
+) -> Option<(ErrorCode, String)> {
+    let users = &turn.server.users;
+    let is_outdated = match login {
+        Some(Login::TooMany) => {
+            return Some((ErrorCode::Busy, rejection(true, ErrorCode::Busy, TOO_MANY_OF_USER)));
+        }
+        // `AUTH password` would reply that no password is configured.
+        Some(Login::Done) => args.len() == 2 && users.lacks_data() && users.allows_anonymous(),
+        Some(login) => login == Login::UsersOutdated,
+        None => client.access.is_undecided && args.get(0).eq_ignore_ascii_case(b"HELLO"),
+    };
+    is_outdated.then(|| (ErrorCode::NoLeader, format!("-TRYAGAIN {USERS_OUTDATED}\r\n")))
+}
 
 impl RespFrontend {
     pub(super) fn barrier(
@@ -71,12 +92,10 @@ impl RespFrontend {
             }
             None => None,
         };
-        if login == Some(Login::TooMany) {
-            turn.count_refusal(ErrorCode::Busy);
+        if let Some((code, error)) = login_error(client, turn, args, login) {
+            turn.count_refusal(code);
             if self.state.wants_reply() {
-                out.extend_from_slice(
-                    rejection(true, ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes(),
-                );
+                out.extend_from_slice(error.as_bytes());
             }
             return Ok(());
         }

@@ -20,14 +20,14 @@ impl Clients {
     ) {
         let (Replica { node, out, waiters, .. }, mut text) = (replica, Vec::new());
         for reply in &out.replies {
+            let has_succeeded = || !matches!(reply.answer, Answer::Refused(_));
             match Origin::of(reply.to) {
                 Origin::Client(_) => self.on_client_reply(reply, out, node, &mut text),
                 Origin::Waiters => self.on_waiter_reply(reply, out, node, waiters),
                 Origin::HealthCheck => on_health_check(node, reply),
-                Origin::Logins => self.server.users.logins.end_catch_up(),
+                Origin::Logins => self.server.users.logins.end_catch_up(has_succeeded()),
                 Origin::Confirmations => {
-                    let has_succeeded = !matches!(reply.answer, Answer::Refused(_));
-                    self.end_confirmation(reply.to.tag, has_succeeded, waiters);
+                    self.end_confirmation(reply.to.tag, has_succeeded(), waiters)
                 }
                 Origin::Discovery => {}
                 Origin::Service(_) => match reply.answer {

@@ -74,8 +74,10 @@ impl Clients {
             self.hash_thread.submit(job);
         }
         let to = Origin::Logins.reply_to(0);
-        if logins.begin_catch_up() && group.read_barrier(now, to, None).is_some() {
-            logins.end_catch_up();
+        if logins.begin_catch_up()
+            && let Some(result) = group.read_barrier(now, to, None)
+        {
+            logins.end_catch_up(result.is_ok());
         }
         if let Some(tag) =
             self.server.users.confirmations.begin(|| group.replica.node.leader().is_some())

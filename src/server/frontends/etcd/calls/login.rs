@@ -46,6 +46,9 @@ impl Task for Authenticating {
                 None => return Ok(Step::AwaitPassword),
                 Some(Login::Done) => (DONE, Ok(())),
                 Some(Login::Denied) => (ErrorCode::Denied.word(), Err(Error::AuthFailed.into())),
+                Some(Login::UsersOutdated) => {
+                    (ErrorCode::NoLeader.word(), Err(Error::NoLeader.into()))
+                }
                 Some(Login::TooMany) => {
                     let status = Status::fixed(Code::ResourceExhausted, TOO_MANY_OF_USER);
                     (ErrorCode::Busy.word(), Err(status))
