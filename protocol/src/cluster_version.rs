@@ -297,7 +297,7 @@ rules! {
         shares_log_time,
         /// An entry can set log time back, after a wrong clock.
         rewinds_log_time,
-        /// The first entry after a restore advances the etcd revision by the time since the backup.
+        /// An entry can advance the etcd revision, after a restore.
         advances_restored_revision,
     }
 }
@@ -365,7 +365,7 @@ pub fn features_above(held: u16) -> String {
         (
             RELEASE_0_1_6,
             "the full check of WATCH for a missing key, the expiry of a key that a script stores \
-             with a past time, the leader's time at all members",
+             with a past time, the leader's time at all members, the return to a corrected clock",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

@@ -300,7 +300,7 @@ impl Condition {
             },
             Condition::AwaitingVoters => Row {
                 name: "awaiting_voters",
-                problem: "after a power failure, a missing voter may have the only copy of writes",
+                problem: "a missing voter may have writes that a power failure or a copy has lost",
                 remedy: "start that voter, or remove it for good with `kvorum shard rebuild`",
                 is_fit: false,
                 serves: Serves::LocalReads,

@@ -150,9 +150,10 @@ impl Recovery {
     }
 
     /// Makes the node start as after a power failure, unless its cluster version is too old for
-    /// that. Returns whether it does. Call it after the replay.
+    /// that, or it has not run since a restore. Returns whether it does. Call it after the replay.
     pub fn become_uncertain(&mut self) -> bool {
-        let is_possible = self.state.metadata.rules().commits_unsynced;
+        let is_unused = self.state.metadata.is_restored() && self.term == self.base.term;
+        let is_possible = self.state.metadata.rules().commits_unsynced && !is_unused;
         if is_possible {
             self.flag = DirtyFlag { level: Level::Relaxed, is_certain: false };
         }

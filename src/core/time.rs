@@ -27,7 +27,7 @@ impl Instant {
 /// The two clocks of a turn, read once by the shell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For timers: CLOCK_MONOTONIC, never set back.
+    /// For timers: CLOCK_BOOTTIME, never set back.
     pub monotonic: Instant,
     /// For log time: milliseconds since the Unix epoch. May jump in either direction.
     pub wall_ms: u64,

@@ -11,10 +11,11 @@ use kvorum_core::Now;
 /// The origin of the monotonic clock: its first reading in this process.
 static START_NS: LazyLock<u64> = LazyLock::new(monotonic_ns);
 
-/// Reads `CLOCK_MONOTONIC`. Arithmetic on `std::time::Instant` costs more than the reading itself.
+/// Reads `CLOCK_BOOTTIME`, which also counts a suspension of the machine. That would otherwise look
+/// like a jump of the wall clock.
 #[inline]
 fn monotonic_ns() -> u64 {
-    let time = clock_gettime(ClockId::Monotonic);
+    let time = clock_gettime(ClockId::Boottime);
     time.tv_sec.cast_unsigned() * 1_000_000_000 + time.tv_nsec.cast_unsigned()
 }
 

@@ -62,7 +62,7 @@ impl State {
 
 impl KeyspaceWriter<'_> {
     /// Calls `write` with a writer of the etcd keyspace.
-    pub(super) fn write_etcd(&mut self, is_full: bool, write: impl FnOnce(Writer<'_>)) {
+    pub(crate) fn write_etcd(&mut self, is_full: bool, write: impl FnOnce(Writer<'_>)) {
         let mut keyspace = std::mem::take(&mut self.store.etcd);
         write(Writer::new(&mut keyspace, self, is_full));
         self.store.etcd = keyspace;

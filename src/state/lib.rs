@@ -22,7 +22,6 @@ pub mod leases;
 pub mod metadata;
 pub mod outcome;
 pub mod replies;
-pub mod restored;
 pub mod sessions;
 pub mod settings;
 pub mod shards;

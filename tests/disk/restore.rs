@@ -265,19 +265,19 @@ mod slow {
         let (mut cluster, _) = restore_cluster(&backup, temp.path(), &[]);
         assert_eq!(cluster.text(cluster.leader()).ask("SET attempt first"), "OK");
         cluster.wait_until_applied(&[1, 2, 3]);
-        (1..=3).for_each(|id| _ = cluster.terminate(id));
+        [1, 2].into_iter().for_each(|id| _ = cluster.terminate(id));
         for id in [1, 2] {
             std::fs::remove_dir_all(cluster.data(id)).unwrap();
             restore_node(&cluster, id, &backup, &[]);
             cluster.start_node(id);
         }
-        assert_eq!(cluster.text(cluster.leader()).ask("SET attempt second"), "OK");
-        cluster.start_node(3);
-        crate::support::until("node 3 finds no leader", || {
-            cluster.text(3).ask("STATUS").contains("no_leader").then_some(())
-        });
+        assert_eq!(cluster.text(cluster.leader_of(&[1, 2])).ask("SET attempt second"), "OK");
+        cluster.kill(1);
+        cluster.start_node(1);
+        assert_eq!(cluster.text(cluster.leader_of(&[1, 2])).ask("GET attempt"), "VALUE second");
         for id in [1, 2] {
-            assert_eq!(cluster.text(id).ask("GET attempt"), "VALUE second");
+            let exit = cluster.terminate(id);
+            assert!(exit.stderr.contains("different restores of one backup"), "{exit:?}");
         }
     }
 

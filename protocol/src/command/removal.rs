@@ -36,8 +36,9 @@ pub struct Removed<'a> {
     pub key: &'a [u8],
 }
 
-/// No lease has this name.
+/// The names of orders, which no lease has.
 const REWIND: &[u8] = b"\xffrewind";
+const SKIP: &[u8] = b"\xffskip";
 
 impl Removed<'_> {
     /// Returns the record of a pause that began at `since` and lasted until this entry.
@@ -58,7 +59,19 @@ impl Removed<'_> {
         Removed { database: LEASES, version: LogIndex(time.0), key: REWIND }
     }
 
-    /// Returns the new log time, if this is such an order.
+    /// Returns the order to advance the etcd revision by `count`, after a restore.
+    #[must_use]
+    pub fn skip_revisions(count: u64) -> Removed<'static> {
+        Removed { database: LEASES, version: LogIndex(count), key: SKIP }
+    }
+
+    /// Returns the number of revisions, if this is such an order.
+    #[must_use]
+    pub fn skipped_revisions(&self) -> Option<u64> {
+        (self.database == LEASES && self.key == SKIP).then_some(self.version.0)
+    }
+
+    /// Returns the new log time, if this is the order to [rewind](Removed::rewind) it.
     #[must_use]
     pub fn rewinds_to(&self) -> Option<LogTimeMs> {
         (self.database == LEASES && self.key == REWIND).then_some(LogTimeMs(self.version.0))

@@ -88,7 +88,8 @@ impl Expiry {
     fn rewind(&mut self, replicated: &mut ReplicatedState, now: &Now, time: LogTimeMs) {
         // That entry removes all expired keys at once, so there must be few.
         let store = &replicated.state.store;
-        if store.expiry().due_items(store.time()).nth(REWIND_REMOVED_MAX).is_some()
+        let has_many = || store.expiry().due_items(store.time()).nth(REWIND_REMOVED_MAX).is_some();
+        if !is_holding(store, store.time()) && has_many()
             || replicated.raft.is_transferring()
             || replicated.need_version(|| RELEASE_0_1_6).is_err()
         {
@@ -96,7 +97,8 @@ impl Expiry {
         }
         replicated.seal_open(now);
         if replicated.push_expiry(Some(Removed::rewind(time))).is_some() {
-            replicated.raft.rewind(now, time);
+            replicated.raft.rewind(time);
+            replicated.seal_open(now);
             replicated.update_read_time(now);
             self.lease_clock = LeaseClock::default();
         }

@@ -87,14 +87,14 @@ impl fmt::Display for ClockJump {
         match self {
             ClockJump::Forward(by) => write!(
                 f,
-                "the clock of this machine was set forward by {} s: unless it is corrected at \
-                 once, keys expire that much earlier",
+                "the clock of this machine was set forward by {} s: if that lasts, keys expire \
+                 by the new time",
                 by / 1000
             ),
             ClockJump::Back(by) => write!(
                 f,
-                "the clock of this machine was set back by {} s; if it is right now, and no line \
-                 about log time follows, restart the node",
+                "the clock of this machine was set back by {} s; if keys with an absolute expiry \
+                 time now expire early, restart the node, without --hold-cluster-version",
                 by / 1000
             ),
             ClockJump::Rewound(by) => write!(
@@ -120,6 +120,8 @@ pub struct Clocks {
     /// The latest time observed by a read that waits for the next batch. That batch must not be
     /// earlier.
     promised: LogTimeMs,
+    /// The earlier time that the open batch gets instead.
+    corrected: Option<LogTimeMs>,
     /// When this node last sent its clock.
     sent_at: Option<Instant>,
     jump: Option<ClockJump>,
@@ -237,7 +239,8 @@ impl Local {
     /// Returns the log time for the batch being sealed, and records it as assigned.
     pub(super) fn take_log_time(&mut self, now: &Now, cluster_version: u16) -> LogTimeMs {
         let promised = std::mem::take(&mut self.clocks.promised);
-        let time = self.log_time(now, cluster_version).max(promised);
+        let corrected = self.clocks.corrected.take();
+        let time = corrected.unwrap_or_else(|| self.log_time(now, cluster_version).max(promised));
         self.clocks.assign(time, now.monotonic);
         time
     }
@@ -296,6 +299,13 @@ impl Local {
     pub(super) fn last_now(&self) -> Now {
         let wall_ms = self.clocks.own.map_or(0, |own| own.carried_to(self.now));
         Now { monotonic: self.now, wall_ms }
+    }
+
+    /// Returns the time of the voters' clocks, even if the log is ahead of them.
+    pub(super) fn time_of_clocks(&self) -> LogTimeMs {
+        let (now, voters) = (self.last_now(), self.election.voters());
+        let reached = self.clocks.reached(self.config.id, majority(voters.len()), voters, &now);
+        LogTimeMs(reached.unwrap_or(now.wall_ms))
     }
 
     /// Returns the log time of the present leader, or of the last one while there is none.
@@ -378,14 +388,12 @@ impl Raft {
         (is_far && clocks.course.may_return_to(time, now.monotonic)).then_some(LogTimeMs(time))
     }
 
-    /// Seals the open batch with the [corrected time](Raft::corrected_time).
-    pub(crate) fn rewind(&mut self, now: &Now, time: LogTimeMs) {
-        let Local { clocks, log, election, .. } = &mut self.local;
+    /// Gives the open batch the [corrected time](Raft::corrected_time).
+    pub(crate) fn rewind(&mut self, time: LogTimeMs) {
+        let Local { clocks, log, .. } = &mut self.local;
         clocks.jump = Some(ClockJump::Rewound(log.end().time.0 - time.0));
-        clocks.assigned = Some(Reading { ms: time.0, at: now.monotonic });
-        clocks.promised = LogTimeMs(0);
-        let staged = log.seal(election.term(), time).expect("the entry that rewinds is open");
-        self.local.keep_record(staged);
+        clocks.assigned = None;
+        clocks.corrected = Some(time);
     }
 
     /// On a leader, sends its log time to a member.

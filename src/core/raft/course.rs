@@ -16,7 +16,7 @@ use crate::time::{Instant, Now};
 pub(super) const JUMP_MIN_MS: u64 = 60_000;
 
 /// How long a forward jump must last. Following it deletes keys, but so may waiting: after a
-/// machine has slept, a TTL that is set during the wait is cut short.
+/// virtual machine was paused, a TTL that is set during the wait is cut short.
 const FORWARD_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a backward jump must last. If it is a correction, keys with an absolute expiry time are

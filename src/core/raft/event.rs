@@ -231,9 +231,9 @@ impl fmt::Display for EventReason {
             EventReason::MessageReceived => f.write_str("message received"),
             EventReason::Committed(index) => write!(f, "membership committed at index {index}"),
             EventReason::SnapshotInstalled => f.write_str("snapshot installed"),
-            EventReason::PowerFailure => {
-                f.write_str("a majority may have lost power before its sync (see --fsync), or runs on copies of its data")
-            }
+            EventReason::PowerFailure => f.write_str(
+                "a majority may have lost power before its sync (see --fsync), or runs on copies",
+            ),
             EventReason::LogSynced => f.write_str("it has synced the leader's log"),
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! A member that starts with its [dirty flag](super::dirty_flag) is *uncertain*: it may have lost
 //! entries that it has [confirmed](super::unsynced) at the flag's level. It has all synced entries,
-//! its term and its vote. A member whose files are a copy gets the flag of the level `relaxed`. Its votes carry that level, and a candidate wins in one of two ways:
+//! its term and its vote. A member whose files are a copy gets the flag of the level `relaxed` too.
+//! The votes of an uncertain member carry its level, and a candidate wins in one of two ways:
 //!
 //! - **With a quorum:** a majority without the voters that are uncertain at `relaxed`, of which at
 //!   least one is certain. The candidate then has every committed entry. If all voters confirmed

@@ -4,7 +4,9 @@
 
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
 use kvorum_state::settings;
 
@@ -184,9 +186,9 @@ impl ReplicatedState {
     /// starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
         self.version_state.raised = 0;
-        let log = self.raft.log();
+        let (log, skipped) = (self.raft.log(), self.raft.skipped_since_restore());
         let is_new =
-            log.end().term == Term(0) && log.committed() <= LogIndex(1) || self.raft.is_restored();
+            log.end().term == Term(0) && log.committed() <= LogIndex(1) || skipped.is_some();
         let oldest =
             self.versions().oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
         inject_bug!(self, NewClusterIgnoresMembers, oldest = None);
@@ -194,10 +196,16 @@ impl ReplicatedState {
             true => oldest.unwrap_or(cluster_version::NEWEST).max(self.cluster_version()),
             false => self.cluster_version(),
         };
-        match version {
+        let index = match version {
             cluster_version::OLDEST => self.push(&Command::new(Op::Noop)),
             _ => self.push_raise(version),
+        };
+        if let Some(count) = skipped.filter(|_| Rules::of(version).advances_restored_revision) {
+            let (mut list, order) = (Vec::new(), [Removed::skip_revisions(count)]);
+            let removal = Removal::encode(Reason::Ended, order.into_iter(), &mut list);
+            self.push(&Command::new(Op::Remove(removal)));
         }
+        index
     }
 
     /// Returns the cluster version that is in effect.

@@ -51,11 +51,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Replaces the revision of a keyspace that is in use by a higher one, and compacts there.
-    pub fn skip_revisions(mut self, higher: impl FnOnce(u64) -> u64) {
+    /// Advances the revision of a keyspace that is in use, and compacts there.
+    pub fn skip_revisions(mut self, count: u64) {
         if self.keyspace.is_used {
             let head = &mut self.keyspace.head;
-            head.revision = higher(head.revision.cast_unsigned()).cast_signed();
+            head.revision = head.revision.saturating_add_unsigned(count).min(REVISION_MAX);
             head.compacted = head.revision;
             self.store_head();
         }

@@ -9,7 +9,7 @@ use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
-use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION, wire};
+use kvorum_protocol::peer::{Introduction, Lane, Reason, Rejection, VERSION, wire};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use mio::net::TcpStream;
 use mio::{Interest, Token};
@@ -37,8 +37,9 @@ const ACCEPTS_PER_TURN: usize = 16;
 /// Delay before accepting again after an error.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-const OTHER_RESTORE: &str =
-    "it is from another restore of the backup; stop it, and restore it anew";
+/// Neither node can tell which of them has the data that the operator wants.
+const OTHER_RESTORE: &str = "the two nodes are from different restores of one backup; stop the \
+    nodes of the earlier one, and restore them anew";
 
 impl Peers {
     // Dialing
@@ -288,8 +289,15 @@ impl Peers {
                 // The rejection may come from an identically configured cluster at the member's old
                 // address.
                 let mut is_another = theirs.as_ref().is_some_and(|it| self.known.is_another(it));
-                let is_restored = self.roster.committed().0 == LogIndex(0);
-                if is_restored && theirs.is_some_and(|it| self.known.contradicts(&it)) {
+                // A restored node that has stored no entry yet has none to lose.
+                let raft = node.raft();
+                let is_restored = self.roster.committed().0 == LogIndex(0)
+                    && raft.log().committed_end().term > Term(0);
+                if refusal.reason == Reason::Amnesia
+                    && is_restored
+                    && (raft.skipped_since_restore().is_some()
+                        || theirs.is_some_and(|it| self.known.contradicts(&it)))
+                {
                     is_another = true;
                     refusal.sentence = OTHER_RESTORE.into();
                 }

@@ -3,6 +3,7 @@
 
 mod ahead;
 mod limits;
+mod rewind;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
 
@@ -14,7 +15,7 @@ use kvorum_crash::inject_bug;
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Reason, Removed};
-use kvorum_protocol::limits::{DATABASES, LEASES};
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, Request, SessionSequence, What};
 use kvorum_scripting::Scripts;
@@ -26,7 +27,6 @@ use crate::keyspace::{KeyspaceWriter, Steps};
 use crate::metadata::StateMetadata;
 use crate::outcome::{Applied, ApplyResult};
 use crate::replies::Replies;
-use crate::restored;
 use crate::sessions::{Known, Sessions};
 use crate::shards::{Route, route};
 use crate::store::{HashSecret, Store, Tombstones, tier};
@@ -35,6 +35,7 @@ pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
 pub use limits::floor_reserve;
 use limits::{refuses_for_memory, refuses_growth};
+use rewind::rewind;
 
 /// Applies `entry`, whose log time is `time`. A command leaves its reply in [`State::reply`]. The
 /// outcome is meaningless while [`State::slice`] is midway.
@@ -350,12 +351,8 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
-    let (since, time) = (parts.store.clock.previous_time(), parts.store.time());
-    if parts.metadata.is_restored() && parts.metadata.rules().advances_restored_revision {
-        let advance = |revision| restored::first_version(revision, since, time);
-        parts.writer(index).write_etcd(false, |writer| writer.skip_revisions(advance));
-    }
-    parts.metadata.begin_history(time);
+    parts.metadata.begin_history(parts.store.time());
+    let since = parts.store.clock.previous_time();
     parts.writer(index).record_outage(since);
     Steps::of(&mut parts.writer(index)).lift_fence();
     Applied::Nothing
@@ -378,9 +375,14 @@ fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> App
 fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Removed<'_>) {
     let &Removed { database: db_index, version, key } = removed;
     if db_index == LEASES {
-        if let Some(time) = removed.rewinds_to().filter(|_| parts.metadata.rules().rewinds_log_time)
-        {
+        let rules = parts.metadata.rules();
+        if let Some(time) = removed.rewinds_to().filter(|_| rules.rewinds_log_time) {
             return rewind(parts, index, time);
+        }
+        if let Some(count) =
+            removed.skipped_revisions().filter(|_| rules.advances_restored_revision)
+        {
+            return parts.writer(index).write_etcd(false, |writer| writer.skip_revisions(count));
         }
         *parts.ended += parts.writer(index).expire_lease(removed) as u64;
         return;
@@ -405,21 +407,6 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
     **counter += 1;
     parts.store.usage.evicted[usize::from(db_index)] += u64::from(reason == Reason::Evicted);
     parts.writer(index).note_at(db_index, what);
-}
-
-/// Sets log time back to `time`. Leases keep their remaining time, and keys their expiry time.
-#[cold]
-fn rewind(parts: &mut Parts<'_>, index: LogIndex, time: LogTimeMs) {
-    // A key that a client may have seen as expired must not return.
-    let due = parts.store.expiry().due_items(parts.store.time());
-    let due = due.filter(|item| item.database() < DATABASES);
-    let mut due = Vec::from_iter(due.map(|it| (it.database(), it.key().to_vec(), it.version())));
-    due.sort_unstable();
-    for &(database, ref key, version) in &due {
-        remove(parts, index, Reason::Ended, &Removed { database, version, key });
-    }
-    parts.writer(index).rewind_leases(time);
-    parts.store.clock.rewind(time);
 }
 
 /// The cost of decoding and storing an etcd request, in keys.

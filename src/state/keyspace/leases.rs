@@ -9,7 +9,6 @@ use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use crate::keyspace::KeyspaceWriter;
 use crate::leases::{deadline, expiry, outages, terms};
-use crate::store::Item;
 use crate::store::leases::{OUTAGES, Terms, etcd_id_of, id_of};
 
 /// The number of lease ids in a slot that are below 2^53, and so are exact as a double.
@@ -30,23 +29,6 @@ impl KeyspaceWriter<'_> {
             outages.restarted_at = time;
         }
         self.store.put(self.version, LEASES, OUTAGES, None, &outages.encode());
-    }
-
-    /// Moves all leases back by as much as log time is about to go back to `time`.
-    pub fn rewind_leases(&mut self, time: LogTimeMs) {
-        let by = self.store.time().0.saturating_sub(time.0);
-        let earlier = |it: LogTimeMs| LogTimeMs(it.0.saturating_sub(by).max(1));
-        let leases = self.store.expiry().due_leases(LogTimeMs(u64::MAX));
-        let moved = |it: &Item| (it.key().to_vec(), earlier(deadline(it)), it.value().to_vec());
-        for (key, end, terms) in Vec::from_iter(leases.map(moved)) {
-            self.store.put(self.version, LEASES, &key, Some(end), &terms);
-        }
-        if self.store.item(LEASES, OUTAGES).is_some() {
-            let mut outages = outages(self.store);
-            outages.restarted_at = earlier(outages.restarted_at);
-            outages.resumed_at = earlier(outages.resumed_at);
-            self.store.put(self.version, LEASES, OUTAGES, None, &outages.encode());
-        }
     }
 
     /// Applies what the leader has named in the lease database: a pause, or a lease whose deadline

@@ -221,10 +221,10 @@ impl Range {
             && reaches(&other.span, &self.span)
     }
 
-    /// Returns the largest step back of the log time, which follows the correction of a clock.
+    /// Returns the smallest step back of the log time, or 0. A jump of a clock is at least as long.
     fn step_back_ms(&self) -> u64 {
         let step = |part: &Part| part.span.start.time.0.saturating_sub(part.span.first_time.0);
-        self.parts.iter().map(step).max().unwrap_or(0)
+        self.parts.iter().map(step).filter(|ms| *ms > 0).min().unwrap_or(0)
     }
 
     /// Turns a time into a version if the log time goes back, and so can pass that time repeatedly.

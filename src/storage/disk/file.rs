@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
+use std::time::SystemTime;
 
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl, fcntl_setfl};
 
@@ -213,6 +214,11 @@ impl Disk for FileDisk {
 
     fn cache_id(&self) -> Option<String> {
         cache_id(&self.directory)
+    }
+
+    fn times(&self, name: &str) -> Option<[SystemTime; 2]> {
+        let found = std::fs::metadata(self.path(name)).ok()?;
+        Some([found.created().ok()?, found.modified().ok()?])
     }
 
     fn report_damage(&self, damage: &Damage) {

@@ -24,6 +24,7 @@ mod throttle;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 pub use advice::{advice, is_out_of_descriptors, is_out_of_space};
 pub use aligned::AlignedBuffer;
@@ -170,6 +171,11 @@ pub trait Disk: Send + Sync {
     /// Returns a name for the page cache that holds the unsynced writes to this directory. It
     /// changes whenever those may have been lost, and is `None` if that cannot be known.
     fn cache_id(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the times at which a file was created and modified, as far as they are recorded.
+    fn times(&self, _name: &str) -> Option<[SystemTime; 2]> {
         None
     }
 

@@ -442,7 +442,11 @@ fn print_entry(out: &mut dyn Write, index: LogIndex, command: &Command<'_>) -> i
             let why = if removal.reason() == Reason::Ended { "ended" } else { "evicted" };
             write!(out, "REMOVE {why}")?;
             for removed in removal.iter() {
-                write!(out, " {}", Word(removed.key))?;
+                match (removed.rewinds_to(), removed.skipped_revisions()) {
+                    (Some(time), _) => write!(out, " rewind_time={time}")?,
+                    (_, Some(count)) => write!(out, " skip_revisions={count}")?,
+                    _ => write!(out, " {}", Word(removed.key))?,
+                }
             }
         }
         // Never print the secret that this entry also holds.

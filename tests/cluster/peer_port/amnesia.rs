@@ -97,6 +97,7 @@ fn bring_back(cluster: &Cluster, id: usize, copy: &Path) {
 /// Like `bring_back`, for a copy that the node cannot recognize.
 fn bring_back_as_volume_snapshot(cluster: &Cluster, id: usize, copy: &Path) {
     fs::remove_file(copy.join("origin")).unwrap();
+    succeeds(Command::new("touch").arg(copy.join("identity")));
     bring_back(cluster, id, copy);
 }
 
@@ -136,6 +137,20 @@ fn a_copied_voter_elects_no_leader_without_the_node_that_has_a_write() {
         cluster.start_node(1);
         assert_eq!(cluster.text(cluster.leader()).ask("GET invoice"), "VALUE paid");
     }
+}
+
+#[test]
+fn a_copy_from_a_release_without_an_origin_file_is_recognized() {
+    let (mut cluster, copy) = cluster_with_a_write_on_two_nodes();
+    bring_back_as_volume_snapshot(&cluster, 2, &copy);
+    // The copy of a file that was written long before.
+    succeeds(
+        Command::new("touch").args(["-d", "1 hour ago"]).arg(cluster.data(2).join("identity")),
+    );
+    [3, 2].into_iter().for_each(|id| cluster.start_node(id));
+    until("the nodes await node 1", || {
+        cluster.text(2).ask("STATUS").contains("awaiting_voters").then_some(())
+    });
 }
 
 #[test]

@@ -77,3 +77,14 @@ fn a_time_is_restored_across_a_jump_in_either_direction() {
         }
     }
 }
+
+#[test]
+fn a_time_is_restored_after_two_jumps_of_different_lengths() {
+    let (mut node, archive) = (Node::new(), MemoryDisk::new());
+    for ahead_ms in [YEAR_MS, 2 * YEAR_MS, YEAR_MS, YEAR_MS - 500_000_000, YEAR_MS] {
+        node.ahead_ms = ahead_ms;
+        node.write(4);
+    }
+    node.archive(&mut node.archiver(&archive, 1000));
+    assert_eq!(restore(&[&archive], Point::Time(LogTimeMs(YEAR_MS + 3500))).unwrap(), 6);
+}

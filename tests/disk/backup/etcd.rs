@@ -99,7 +99,8 @@ fn each_restore_of_one_backup_starts_at_a_higher_revision() {
         server.terminate();
         restore(&path(data), &path(read)).etcd().revision()
     });
-    assert!(revisions[0] < revisions[1], "{revisions:?}");
+    // The backup is from 1970, so the first leader has skipped all that it may.
+    assert!(50_000_000_000_000 < revisions[0] && revisions[0] < revisions[1], "{revisions:?}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ pub const MICROSECOND: Time = 1_000;
 pub const MILLISECOND: Time = 1_000_000;
 pub const SECOND: Time = 1_000_000_000;
 
-/// The wall-clock time at which every run begins, in 2026.
+/// The wall-clock time at which every run begins, in 2027.
 const WALL_START_MS: u64 = 1_800_000_000_000;
 
 /// Returns the reading of a correct wall clock.

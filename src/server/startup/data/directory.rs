@@ -161,8 +161,8 @@ fn read(
     };
     if !flag.is_certain {
         log::warn!(
-            "the node has stopped with unsynced writes (see --fsync), and may have lost those \
-             after index {}; it recovers them from any other voter that has them",
+            "the node has stopped with unsynced writes (see --fsync) or runs on a copy, and may \
+             have lost those after index {}; it recovers them from any other voter that has them",
             replay.recovery.last_index()
         );
     }
@@ -191,8 +191,8 @@ fn distrust_copy(disk: &dyn Disk, recovery: &mut Recovery) {
     let mut stored = Ok(());
     if origin::is_copy(disk) && recovery.become_uncertain() {
         log::warn!(
-            "the files in {} are a copy, and may lack writes after index {}; until the node has \
-             caught up with a leader, it helps to elect one only if all voters take part",
+            "the files in {} are a copy, and may lack writes after index {}; the node recovers \
+             them from any other voter that has them",
             disk.path("").display(),
             recovery.last_index()
         );

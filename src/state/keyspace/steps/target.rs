@@ -23,6 +23,9 @@ fn restart<T>(cause: &str) -> Result<T, StepError> {
     Err(StepError::Restart(cause.into()))
 }
 
+/// The longest time for which a handover waits until this group has reached its log time.
+const CLOCK_WAIT_MS_MAX: u64 = 60_000;
+
 const SUPERSEDED: &str = "the target has dropped the attempt, because of a flush or a later one";
 
 impl Steps<'_, '_> {
@@ -260,15 +263,21 @@ impl Steps<'_, '_> {
         if self.is_extended() && record.map.removed.contains(&copy.peer) {
             return refused(format!("group {} has been removed from the store", copy.peer));
         }
-        if self.keys.store.time().0 < handover.time_ms {
+        // After a correction of log time, the wait could last for years.
+        let lag_ms = handover.time_ms.saturating_sub(self.keys.store.time().0);
+        if lag_ms > 0
+            && !(self.keys.metadata.rules().rewinds_log_time && lag_ms > CLOCK_WAIT_MS_MAX)
+        {
             return Err(StepError::Retry("its clock is behind that of the source".into()));
         }
         self.take_copy(&mut record, &copy);
         self.save(record)?;
         self.note_handover(handover);
         // The holders of the leases need time to find this group.
-        if self.is_extended() && outages(self.keys.store).resumed_at.0 > handover.time_ms {
-            // An outage counts only from the end of the one before it.
+        if lag_ms > 0
+            || self.is_extended() && outages(self.keys.store).resumed_at.0 > handover.time_ms
+        {
+            // An outage counts only from the end of the one before it, and only by one clock.
             self.renew_leases(&copy.slots);
         }
         self.keys.record_outage(LogTimeMs(handover.time_ms));

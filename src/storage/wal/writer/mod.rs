@@ -377,8 +377,8 @@ impl Writer {
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
         self.write_mark()?;
-        // The header of an early segment is not a mark.
-        if self.active.awaits_first_sync() {
+        // The header of an early segment is not a mark, nor one without the commit index.
+        if self.active.awaits_first_sync() || self.commit > self.written.commit {
             self.write_mark()?;
         }
         self.sync().map(drop)
@@ -587,7 +587,7 @@ impl Writer {
         };
         self.unsealed = Some((std::mem::replace(&mut self.active, next), self.written.chain));
         // The header serves as a mark only if the old segment was synced first.
-        self.marked = !is_early;
+        self.marked = !is_early && self.commit <= self.written.commit;
         self.seal_previous()
     }
 
