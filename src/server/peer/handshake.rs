@@ -324,8 +324,14 @@ impl Peers {
         // rebuild only once this node has committed an entry after it.
         let is_lost = self.roster.list().get(theirs.from).is_none()
             && theirs.predates_rebuild(node.raft().log().committed_end().term);
+        // Such a peer is about to reject this node, which must not adopt its records.
+        let is_of_other_restore = node.raft().skipped_since_restore().is_some()
+            && theirs.known.iter().any(|&(id, it)| id == self.id && it != self.incarnation);
         let authorized = match is_lost || self.roster.is_removed(theirs.from) {
             true => Err(Rejection::removed(self.id, theirs.from)),
+            false if is_of_other_restore => {
+                Err(Rejection { reason: Reason::Cluster, sentence: OTHER_RESTORE.into() })
+            }
             false => self.known.authorize(self.id, &theirs, self.roster.list()),
         };
         if let Err(refusal) = authorized.and_then(|()| check_cluster_version(&theirs, node)) {
