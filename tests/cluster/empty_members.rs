@@ -265,11 +265,22 @@ fn an_undecided_change_of_another_user_leaves_the_cluster_open() {
 }
 
 #[test]
-fn an_undecided_restriction_applies_to_anonymous_clients() {
+fn an_undecided_restriction_applies_with_and_without_a_password() {
     let ports = with_undecided("ACL SETUSER default resetkeys ~other");
-    let replies = Resp::connect(ports.cluster.address(2)).pipeline(&["READONLY", "GET key"]);
-    assert!(replies[0] == "+OK " && replies[1].starts_with("-NOPERM "), "{replies:?}");
+    let mut client = Resp::connect(ports.cluster.address(2));
+    for line in ["READONLY", "AUTH default any"] {
+        let replies = client.pipeline(&[line, "GET key"]);
+        assert!(replies[0] == "+OK " && replies[1].starts_with("-NOPERM "), "{line}: {replies:?}");
+    }
     assert_eq!(ports.cluster.node(2).status("leader"), "none");
+}
+
+#[test]
+fn an_undecided_password_has_the_permissions_that_were_set_with_it() {
+    let ports = with_undecided("ACL SETUSER default >secret resetkeys ~other");
+    let mut client = Resp::connect(ports.cluster.address(2));
+    let replies = client.pipeline(&["AUTH default secret", "READONLY", "GET key"]);
+    assert!(replies[..2] == ["+OK "; 2] && replies[2].starts_with("-NOPERM "), "{replies:?}");
 }
 
 #[test]

@@ -350,6 +350,22 @@ impl Users {
         self.accounts.get(str::from_utf8(name).ok()?)
     }
 
+    /// Returns the account that a client of an enabled user gets. An undecided change of an open
+    /// `default` user may have been acknowledged, so the strictest version of that user applies.
+    fn enabled(&self, name: &[u8]) -> Option<Rc<Account>> {
+        let applied = self.account(name)?;
+        let account = match &self.undecided {
+            Some(undecided) if &*applied.name == DEFAULT && self.is_open(applied) => {
+                let user = strictest(&applied.user, &undecided.defaults)?.clone();
+                // The roles are left out, because they may have changed too.
+                let (name, etcd) = (DEFAULT.into(), user.etcd().clone());
+                Rc::new(Account { name, user, etcd, ..**applied })
+            }
+            _ => Rc::clone(applied),
+        };
+        account.user.is_on().then_some(account)
+    }
+
     /// Whether a user exists.
     pub fn has(&self, name: &[u8]) -> bool {
         self.account(name).is_some()
@@ -402,19 +418,9 @@ impl Users {
 
     /// Returns the access of an unauthenticated client.
     pub fn anonymous_access(&self) -> Access {
-        let default = self.account(DEFAULT.as_bytes());
-        let default = default.filter(|account| self.admits_anonymous(&account.user));
-        let Some(UndecidedUsers { defaults, .. }) = &self.undecided else {
-            return Access::new(default.cloned(), false);
-        };
-        // The client gets only the permissions that it has however the changes are decided.
-        let account = default.and_then(|applied| {
-            let user = strictest(&applied.user, defaults).filter(|it| self.admits_anonymous(it))?;
-            // The roles are left out, because they may have changed too.
-            let (name, etcd, user) = (DEFAULT.into(), user.etcd().clone(), user.clone());
-            Some(Rc::new(Account { name, user, etcd, ..**applied }))
-        });
-        let is_undecided = account.is_none() && defaults.iter().any(|it| self.admits_anonymous(it));
+        let account = self.enabled(DEFAULT.as_bytes()).filter(|it| self.is_open(it));
+        let mut defaults = self.undecided.iter().flat_map(|it| &it.defaults);
+        let is_undecided = account.is_none() && defaults.any(|it| self.admits_anonymous(it));
         Access { is_undecided, ..Access::new(account, false) }
     }
 
@@ -478,8 +484,7 @@ impl Users {
 
     /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.
     pub fn admit(&self, name: &str) -> Option<Access> {
-        let account = self.account(name.as_bytes()).filter(|account| account.user.is_on())?;
-        Some(Access::new(Some(Rc::clone(account)), true))
+        Some(Access::new(Some(self.enabled(name.as_bytes())?), true))
     }
 
     /// Returns the access of a group that relays a request of a user, unless that group has
@@ -494,19 +499,14 @@ impl Users {
     /// Returns the hashes to check a password against: none for an unknown user. `None` if any
     /// password is accepted.
     pub fn hashes(&self, name: &[u8], password: &[u8]) -> Option<Vec<Box<str>>> {
-        let account = self.account(name).filter(|account| account.user.is_on());
-        let Some(account) = account.filter(|_| password.len() <= PASSWORD_BYTES_MAX) else {
+        let Some(account) = self.enabled(name).filter(|_| password.len() <= PASSWORD_BYTES_MAX)
+        else {
             return Some(Vec::new());
         };
-        let is_default = &*account.name == DEFAULT;
-        if self.is_open(account) {
-            // An undecided change that has closed the user may have been acknowledged.
-            let versions = self.undecided.iter().filter(|_| is_default).flat_map(|it| &it.defaults);
-            let is_closed = versions.clone().any(|user| !self.admits_anonymous(user));
-            let hashes = versions.filter(|user| user.is_on()).flat_map(User::passwords);
-            return is_closed.then(|| hashes.map(Into::into).collect());
+        if self.is_open(&account) {
+            return None;
         }
-        let own = self.passwords.iter().filter(|_| is_default);
+        let own = self.passwords.iter().filter(|_| &*account.name == DEFAULT);
         Some(account.user.passwords().chain(own.map(String::as_str)).map(Into::into).collect())
     }
 
