@@ -231,6 +231,18 @@ fn an_empty_member_does_not_demand_a_password_of_a_certified_user() {
     until("the certificate is accepted", || client.status(&address).ok());
 }
 
+#[test]
+fn consul_serves_any_invalid_token_anonymously_without_a_leader() {
+    let mut ports = Ports::start(1, &["--quorum-timeout-ms=200"]);
+    until("the user", || (run(&ports.cluster, 1, ADA) == "+OK").then_some(()));
+    until("the login", || (run(&ports.cluster, 2, "AUTH ada secret") == "+OK").then_some(()));
+    ports.cluster.kill(1);
+    for token in ["", "nobody:wrong", "ada:wrong"] {
+        let reply = get(&ports.consul, &format!("/v1/kv/key?stale&token={token}"));
+        assert_eq!(reply.status, 404, "{token}: {reply:?}");
+    }
+}
+
 /// Restarts one voter of two, with a change of the users that it does not know to be committed.
 fn with_undecided(change: &str) -> Ports {
     let mut ports = Ports::start(2, &["--quorum-timeout-ms=200"]);

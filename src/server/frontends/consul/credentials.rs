@@ -51,10 +51,14 @@ impl Credentials {
         // The start of any other token is a part of a password, and must not be logged as a name.
         let named = token.split_once(':').filter(|(name, _)| users.has(name.as_bytes()));
         let may_have_user = anonymous.is_none() || token.contains(':');
+        let ignores_invalid = anonymous.is_some() && users.are_known();
         let login = if named.is_some() || anonymous.is_none() && !token.is_empty() {
             let (name, password) = named.unwrap_or((DEFAULT, token));
-            let Some(login) = client.log_in(host, name.as_bytes(), password.as_bytes()) else {
-                return Ok(None);
+            let login = match client.log_in(host, name.as_bytes(), password.as_bytes()) {
+                None => return Ok(None),
+                // A reply other than that for an unknown name would reveal that the user exists.
+                Some(Login::UsersOutdated) if ignores_invalid => Login::Denied,
+                Some(login) => login,
             };
             let outcome = match login {
                 Login::Done => DONE,
