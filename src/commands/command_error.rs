@@ -126,7 +126,10 @@ pub fn code_of_refusal(reply: &[u8]) -> Option<ErrorCode> {
         ErrorCode::Denied
     } else if begins(&["NOAUTH "]) {
         ErrorCode::LoginRequired
-    } else if begins(&["TRYAGAIN "]) {
+    } else if words
+        .strip_prefix(b"TRYAGAIN ")
+        .is_some_and(|it| it.starts_with(USERS_OUTDATED.as_bytes()))
+    {
         ErrorCode::NoLeader
     } else if begins(&["ERR unknown command ", "ERR unknown subcommand "]) {
         ErrorCode::UnknownCommand
@@ -334,4 +337,16 @@ pub fn host_and_port(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     (host, port.parse().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_deferred_login_counts_as_a_missing_leader() {
+        let code = |text: &str| code_of_refusal(format!("-TRYAGAIN {text}\r\n").as_bytes());
+        assert_eq!(code(USERS_OUTDATED), Some(ErrorCode::NoLeader));
+        assert_eq!(code("the keys are still being counted"), Some(ErrorCode::BadRequest));
+    }
 }
