@@ -291,7 +291,8 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         fsync: sync_setting(config),
         joins: start.joins,
         // A root of machines needs a leader to register them, and serves no keys until all have.
-        bootstraps_with_majority: settings.bootstrap_majority || settings.supervised.is_some(),
+        bootstraps_with_majority: settings.bootstrap_majority
+            || settings.supervised.as_ref().is_some_and(|it| it.group == ROOT),
         write_quorum: config.write_quorum,
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),

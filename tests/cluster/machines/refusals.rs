@@ -7,6 +7,7 @@ use std::process::Command;
 
 use super::{assert_divided, assert_filled, column, counts, fill};
 use crate::support::certificates::Certificates;
+use crate::support::client::Text;
 use crate::support::machines::Machines;
 use crate::support::process::{Process, Run as _};
 use crate::support::server::kvorum;
@@ -122,6 +123,37 @@ mod slow {
         fs::create_dir(machines.data(1)).unwrap();
         fs::rename(machines.data(3).join("group-2"), machines.data(1).join("group-2")).unwrap();
         assert_refused(kvorum().args(machines.arguments(1, "")), 2, "but not that of group 1");
+    }
+
+    #[test]
+    fn a_majority_without_its_data_founds_no_group_and_serves_no_key() {
+        let mut machines = Machines::start(3, "--groups 2 --quorum-timeout-ms 1000");
+        fill(&machines);
+        (1..=3).for_each(|id| machines.kill(id));
+        for id in [1, 2] {
+            fs::remove_dir_all(machines.data(id).join("group-2")).unwrap();
+            machines.launch(id, "");
+        }
+        for id in [1, 2] {
+            machines.process(id).stderr.wait_for("has lost the member of group 2");
+            assert_eq!(machines.member(id, 2), None);
+        }
+
+        for id in [1, 2] {
+            machines.kill(id);
+            fs::remove_dir_all(machines.data(id)).unwrap();
+        }
+        (1..=2).for_each(|id| machines.launch(id, ""));
+        (1..=2).for_each(|id| _ = machines.process(id).stdout.wait_for("kvorum ready"));
+        let ask = |id, line| Text::connect(&machines.address(id, 1)).ask(line);
+        let leader = until("the empty root has a leader", || {
+            (1..=2).find(|id| ask(*id, "STATUS").contains(&format!(" leader={id} ")))
+        });
+        for line in ["GET key:0", "SET key:0 new"] {
+            let reply = ask(leader, line);
+            assert!(reply.starts_with("ERROR "), "{line}: {reply}");
+        }
+        assert!((1..=2).all(|id| !machines.data(id).join("group-2").exists()));
     }
 
     #[test]
