@@ -140,9 +140,11 @@ impl Ports {
         Ports { cluster, memcached, consul, etcd, console }
     }
 
-    /// Restarts node 2 alone. It keeps its Memcached port open, because no election times out.
+    /// Restarts node 2. It keeps its Memcached port open, because no election times out, and its
+    /// requests wait only briefly for a quorum.
     fn restart_second(&mut self, flags: &[&str]) {
-        self.cluster.start_node_with(2, &[&["--election-timeout-ms=30000"], flags].concat());
+        let timeouts = ["--election-timeout-ms=30000", "--quorum-timeout-ms=200"];
+        self.cluster.start_node_with(2, &[&timeouts, flags].concat());
     }
 
     fn ask_memcached(&self, request: &str) -> String {
@@ -187,7 +189,7 @@ const ADA: &str = "ACL SETUSER ada on >secret ~* &* +@all";
 #[test]
 fn a_member_that_lacks_a_user_does_not_call_its_password_wrong() {
     for is_empty in [true, false] {
-        let mut ports = Ports::start(1, &["--quorum-timeout-ms=200"]);
+        let mut ports = Ports::start(1, &[]);
         until("a write", || (run(&ports.cluster, 1, "SET key 1") == "+OK").then_some(()));
         assert_eq!(run(&ports.cluster, 1, "ACL SETUSER admin on >admin ~* +@all"), "+OK");
         assert_eq!(run(&ports.cluster, 1, "ACL SETUSER default >default"), "+OK");
@@ -245,15 +247,15 @@ fn consul_serves_any_invalid_token_anonymously_without_a_leader() {
 
 /// Restarts one voter of two, with a change of the users that it does not know to be committed.
 fn with_undecided(change: &str) -> Ports {
-    let mut ports = Ports::start(2, &["--quorum-timeout-ms=200"]);
-    let cluster = &mut ports.cluster;
-    assert_eq!(run(cluster, cluster.leader(), "SET key 1"), "+OK");
+    let mut ports = Ports::start(2, &[]);
+    ports.cluster.wait_until_applied(&[1, 2]);
     // The leader must outlast the pause of its follower.
-    cluster.terminate(2);
-    cluster.start_node_with(2, &["--election-timeout-ms=30000"]);
-    until("node 2 is the leader", || {
+    ports.cluster.terminate(2);
+    ports.restart_second(&[]);
+    let cluster = &mut ports.cluster;
+    until("node 2 commits a write as the leader", || {
         kvorum().args(["transfer", "--to=2", "-u", &cluster.servers()]).run();
-        (cluster.leader() == 2).then_some(())
+        (cluster.leader() == 2 && run(cluster, 2, "SET key 1") == "+OK").then_some(())
     });
     cluster.pause(1);
     let reply = run(cluster, 2, change);
