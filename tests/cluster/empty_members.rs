@@ -273,6 +273,9 @@ fn an_undecided_change_of_another_user_leaves_the_cluster_open() {
     let mut client = Resp::connect(ports.cluster.address(2));
     assert_eq!(client.pipeline(&["READONLY", "GET key"]), ["+OK ", "$1 1 "]);
     assert!(run(&ports.cluster, 2, "AUTH ada secret").starts_with("-TRYAGAIN "));
+    // The election after the rebuild must not wait for the long timeout.
+    ports.cluster.kill(2);
+    ports.cluster.start_node(2);
     succeeds(kvorum().args(["shard", "rebuild", "--yes", "-u", ports.cluster.address(2)]));
     ports.cluster.wait_for_restart(2);
     until("a write", || (run(&ports.cluster, 2, "SET key 2") == "+OK").then_some(()));
