@@ -13,7 +13,7 @@ use crate::Error;
 use crate::downloads::{is_prefix, open_bucket};
 
 /// Without a listing, only these suffixes show that a name is not that of an archive.
-const SUFFIXES: [&str; 4] = [".kv", ".json", ".jsonl", ".rdb"];
+const SUFFIXES: [&str; 5] = [".kv", ".backup", ".json", ".jsonl", ".rdb"];
 
 /// Opens the bucket of the argument `path`, unless its object would have others below or above it.
 pub(super) fn open_for_new(path: &Path, address: &Address) -> Result<Bucket, Error> {
