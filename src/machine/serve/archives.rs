@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -18,6 +19,12 @@ use crate::connection::Connection;
 use crate::{Error, Seeds};
 
 const INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// The file in a removed member's directory that has its [`age`] in milliseconds.
+const AGE_NAME: &str = "removed-for-ms";
+
+/// When this process has first seen each directory of a removed member, and its age then.
+type FirstSeen = BTreeMap<PathBuf, (Instant, Duration)>;
 
 /// Runs the sweeps on their own thread, because the archive's disk may hang.
 pub(super) struct Sweeper {
@@ -65,11 +72,11 @@ impl Sweeper {
 /// Deletes a directory if its group's leader reports its node as removed. The directories of other
 /// clusters, of a group that has left the store, and from before a rebuild may be the last copy.
 ///
-/// The wall clock may be wrong, so the period must also pass after the time in `first_seen`.
+/// The wall clock may be wrong, so the directory's [`age`] must also exceed the period.
 fn expire(
     path: &Path,
     retention: Duration,
-    first_seen: &mut BTreeMap<PathBuf, Instant>,
+    first_seen: &mut FirstSeen,
     seeds: &Seeds,
     placement: &Placement,
 ) -> Result<(), Error> {
@@ -79,7 +86,7 @@ fn expire(
         (!group.members.is_empty() && group.member(node).is_none()).then_some((group, node))
     });
     let Some((group, node)) = former else { return Ok(()) };
-    if first_seen.entry(path.to_owned()).or_insert_with(Instant::now).elapsed() <= retention
+    if age(path, first_seen, Instant::now()) <= retention
         || !last_change(path).is_some_and(|at| at.elapsed().is_ok_and(|it| it > retention))
     {
         return Ok(());
@@ -110,8 +117,42 @@ fn expire(
     Ok(())
 }
 
+/// Returns how long machines have run since they saw that a directory's member was removed, and
+/// records it for the next start. The times of machines that run at once do not add up.
+fn age(directory: &Path, first_seen: &mut FirstSeen, now: Instant) -> Duration {
+    let path = directory.join(AGE_NAME);
+    let recorded = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok());
+    let recorded = Duration::from_millis(recorded.unwrap_or(0));
+    let (since, then) = *first_seen.entry(directory.to_owned()).or_insert((now, recorded));
+    let age = recorded.max(then + (now - since));
+    // Writing in place keeps the directory's time. A lost record only delays the deletion.
+    let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    _ = file.and_then(|mut file| file.write_all(age.as_millis().to_string().as_bytes()));
+    age
+}
+
 fn last_change(directory: &Path) -> Option<SystemTime> {
     let own = directory.metadata().and_then(|it| it.modified()).ok()?;
-    let mut files = fs::read_dir(directory).ok()?.map(|entry| entry?.metadata()?.modified());
+    let mut files = (fs::read_dir(directory).ok()?)
+        .filter(|entry| !entry.as_ref().is_ok_and(|it| it.file_name() == AGE_NAME))
+        .map(|entry| entry?.metadata()?.modified());
     files.try_fold(own, |last, time| Some(last.max(time.ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_outlasts_a_restart_and_two_machines_do_not_double_it() {
+        let (directory, start) = (tempfile::tempdir().unwrap(), Instant::now());
+        let age_at = |seen: &mut FirstSeen, seconds| {
+            age(directory.path(), seen, start + Duration::from_secs(seconds)).as_secs()
+        };
+        let [mut first, mut second, mut restarted] = [(); 3].map(|()| FirstSeen::new());
+        for seconds in [0, 10, 20] {
+            assert_eq!([&mut first, &mut second].map(|it| age_at(it, seconds)), [seconds; 2]);
+        }
+        assert_eq!([100, 105].map(|seconds| age_at(&mut restarted, seconds)), [20, 25]);
+    }
 }
