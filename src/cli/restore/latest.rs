@@ -67,7 +67,7 @@ pub(super) fn check_choice(
             && !chosen.iter().any(|it| it.succeeds(range) || it.supersedes(range))
             && !has_left(range)
     };
-    if others(catalog, chosen, is_named).any(is_rival) {
+    if let Some(rival) = others(catalog, chosen, is_named).find(|range| is_rival(range)) {
         let is_shared = |range: &&Range| !is_chosen(range) && range.cluster == chosen[0].cluster;
         let has_twin = catalog.ranges.iter().filter(is_shared).any(|it| it.coverage().is_some());
         let remedy = match is_named {
@@ -87,7 +87,14 @@ pub(super) fn check_choice(
             warn(format_args!("found cluster={cluster:016x} last_write={time}{directory}"));
         }
         let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
+        let longer = chosen.iter().find(|it| it.extends(rival)).and_then(|it| it.timeline());
         let hint = match has_twin {
+            _ if let Some((old, new)) = rival.timeline().zip(longer).filter(|it| it.0 != it.1) => {
+                format!(
+                    "{new} continues {old}: if the store was moved or never copied, name {new}, \
+                     or delete {old}; if a copy has written {new}, name {old}"
+                )
+            }
             true => "of stores with one cluster ID, name one by its directory, or by its \
                      last_write as --to-time; --dry-run then prints its number of keys"
                 .to_owned(),

@@ -139,6 +139,7 @@ impl ArchiveThread {
                     address,
                     interval,
                     timeline: location.timeline(),
+                    is_copy: location.is_copy(),
                     new_id: rand::random,
                 };
                 Archiver::to_bucket(config, local, bucket)
@@ -175,9 +176,9 @@ impl ArchiveThread {
         self.0.lock().progress.clone()
     }
 
-    /// Waits until the thread is idle or `is_done`, at most for `timeout`. Returns its progress.
-    pub fn wait(&self, timeout: Duration, is_done: impl Fn(&Progress) -> bool) -> Progress {
-        let is_busy = |mailbox: &mut Mailbox| !mailbox.is_idle && !is_done(&mailbox.progress);
+    /// Waits until the thread is idle, at most for `timeout`. Returns its progress.
+    pub fn wait(&self, timeout: Duration) -> Progress {
+        let is_busy = |mailbox: &mut Mailbox| !mailbox.is_idle;
         let waited = self.0.changed.wait_timeout_while(self.0.lock(), timeout, is_busy);
         waited.unwrap_or_else(PoisonError::into_inner).0.progress.clone()
     }

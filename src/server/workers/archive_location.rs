@@ -26,6 +26,8 @@ struct State {
     token: u64,
     /// Whether that is on another file system than both the data and `/`.
     is_separate: bool,
+    /// Whether the store is a copy, and the token is still that of its original.
+    is_copy: bool,
     gaps: u64,
     marks: Arc<[Mark]>,
 }
@@ -51,6 +53,25 @@ pub fn warn_if_abandoned(local: &dyn Disk) {
     }
 }
 
+/// Records that the data directory `local` is a copy of a store's only voter, so that it does not
+/// continue the timeline of its original in a bucket.
+///
+/// # Errors
+/// The record cannot be written.
+pub fn note_copy(local: Arc<dyn Disk>) -> io::Result<()> {
+    let mut location = Location::new(Path::new(""), String::new(), local);
+    if !Address::is_one(Path::new(&location.state.path)) {
+        return Ok(());
+    }
+    log::warn!(
+        "this copy archives to a new directory in {}, so `kvorum restore` will ask for one; if the \
+         store was moved, delete the former directory once its history is no longer needed",
+        location.state.path
+    );
+    location.state.is_copy = true;
+    location.save()
+}
+
 impl Location {
     /// Reads the record in the data directory `local`. Does not access the archive.
     #[must_use]
@@ -67,6 +88,7 @@ impl Location {
                     path: json["path"].as_str().unwrap_or(&archive.to_string_lossy()).to_owned(),
                     token: json["token"].as_u64().unwrap_or(0),
                     is_separate: json["is_separate"].as_bool().unwrap_or(true),
+                    is_copy: json["is_copy"].as_bool().unwrap_or(false),
                     gaps: json["gaps"].as_u64().unwrap_or(0),
                     marks: json["marks"].as_array().into_iter().flatten().map_while(mark).collect(),
                 })
@@ -90,8 +112,14 @@ impl Location {
     /// Returns the timeline that was recorded for this bucket.
     #[must_use]
     pub fn timeline(&self) -> Option<u64> {
-        Some(self.state.token)
-            .filter(|token| *token != 0 && Path::new(&self.state.path) == self.archive)
+        let is_own = !self.state.is_copy && Path::new(&self.state.path) == self.archive;
+        Some(self.state.token).filter(|token| *token != 0 && is_own)
+    }
+
+    /// Whether the store is a [copy](note_copy) that has no timeline yet.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.state.is_copy
     }
 
     /// Returns the recorded ages of the archive's files.
@@ -105,7 +133,8 @@ impl Location {
         (self.state.gaps, self.state.marks) = (gaps, Arc::clone(marks));
         if let Some(token) = timeline.filter(|_| timeline != self.timeline()) {
             let path = self.archive.to_string_lossy().into_owned();
-            self.state = State { path, token, is_separate: false, ..self.state.clone() };
+            self.state =
+                State { path, token, is_separate: false, is_copy: false, ..self.state.clone() };
         }
         // A full data disk must not stop the archive. The next call tries again.
         let _ = self.save();
@@ -157,11 +186,11 @@ impl Location {
 
     fn save(&mut self) -> io::Result<()> {
         if self.saved.as_ref() != Some(&self.state) {
-            let State { path, token, is_separate, gaps, marks } = &self.state;
+            let State { path, token, is_separate, is_copy, gaps, marks } = &self.state;
             let marks = Vec::from_iter(marks.iter().map(|it| [it.index.0, it.time.0, it.age_ms]));
             let json = json!({
                 "path": path, "token": token, "is_separate": is_separate, "gaps": gaps,
-                "marks": marks,
+                "is_copy": is_copy, "marks": marks,
             });
             self.local.replace_file(STATE_TMP_NAME, STATE_NAME, json.to_string().as_bytes())?;
             self.saved = Some(self.state.clone());

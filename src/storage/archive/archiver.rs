@@ -306,11 +306,13 @@ impl Archiver {
             order.has_diverged_from(&end)
                 || order.role == Role::Leader && order.committed.index < end.index
         });
+        let mut branch = None;
         if let Some(end) = former {
             self.is_cut_off |= has_diverged || end.index < order.floor;
             if !self.is_cut_off {
                 return Ok(former);
             }
+            branch = self.local.next_batch(&end, order)?.filter(|next| !continues(&end, next));
         }
         let start = match self.local.newest_snapshot()? {
             _ if self.is_late && former.is_none() && order.floor == LogIndex(0) => {
@@ -318,6 +320,14 @@ impl Archiver {
             }
             // The runs overlap, which shows a reader that the new one is no continuation.
             _ if has_diverged && order.committed.index == order.last() => order.committed,
+            // So they must if the other history has already passed the archive's end.
+            newest if let Some(next) = branch => {
+                let index = LogIndex(next.first_index.0 - 1);
+                // Without a snapshot there, only the index and the checksum are known.
+                let before =
+                    LogEnd { index, term: next.term, time: next.log_time, crc: next.prev_crc };
+                newest.map(|it| it.end).filter(|end| end.index == index).unwrap_or(before)
+            }
             Some(newest) if former.is_none_or(|end| newest.end.index > end.index) => newest.end,
             None if former.is_none() && order.floor == LogIndex(0) => LogEnd::default(),
             _ => {

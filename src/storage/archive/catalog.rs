@@ -54,7 +54,7 @@ impl Catalog {
     /// Like [`open`](Catalog::open), and also lists archives in buckets, or single timelines there.
     ///
     /// # Errors
-    /// As `open`.
+    /// As `open`, or a request has failed.
     pub fn open_with(
         paths: &[PathBuf],
         addresses: &[Address],
@@ -75,7 +75,10 @@ impl Catalog {
                 .bases
                 .extend(listing.bases.into_iter().map(|(it, base)| (BaseFile::Remote(it), base)));
         }
-        Ok(found.into_catalog())
+        let mut catalog = found.into_catalog();
+        let is_request = |error: &mut _| matches!(error, ArchiveError::Bucket(_));
+        let failed = catalog.unreadable.extract_if(.., is_request).next();
+        failed.map_or(Ok(catalog), Err)
     }
 
     /// Like [`open`](Catalog::open), for members' directories on any kind of disk.
@@ -122,16 +125,29 @@ impl Catalog {
                 && range.coverage().is_some_and(|coverage| coverage.contains(point))
         };
         let mut ranges: Vec<&Range> = self.ranges.iter().filter(contains).collect();
-        // The first base of a restored cluster has the time of the point that it was restored to,
-        // but the history until its first own entry is that of the old cluster.
-        let has_begun = |range: &&Range| match point {
-            Point::Time(time) => range.span.first_time <= time && !range.parts.is_empty(),
-            Point::Version(_) => true,
-        };
-        if ranges.iter().any(has_begun) {
-            ranges.retain(has_begun);
-        }
         if let Point::Time(time) = point {
+            // The first base of a restored cluster has the time of the point that it was restored
+            // to, but the history until its first own entry is that of the old cluster.
+            let has_begun = |range: &&Range| {
+                range.span.first_time <= time
+                    && !range.parts.is_empty()
+                    && !range.only_skips_until(time)
+            };
+            let is_restored_later = |range: &Range| {
+                let restored_to = range.span.start.time;
+                let is_old = |it: &Coverage| {
+                    it.cluster != range.cluster && it.contains(Point::Time(restored_to))
+                };
+                restored_to < time
+                    && self.coverage().iter().any(is_old)
+                    && range.only_skips_until(time)
+            };
+            let begun = Vec::from_iter(ranges.iter().copied().filter(has_begun));
+            if !begun.is_empty() {
+                ranges = begun;
+            } else if cluster.is_none() {
+                ranges.retain(|range| !is_restored_later(range));
+            }
             ranges = self.contenders(&ranges, time);
         }
         match ranges[..] {
@@ -216,8 +232,9 @@ impl Found {
     }
 
     fn into_catalog(self) -> Catalog {
-        let Found { parts, bases, uncommitted, unreadable, damaged_ends } = self;
-        Catalog { ranges: Range::join(parts, bases), uncommitted, unreadable, damaged_ends }
+        let Found { parts, bases, uncommitted, mut unreadable, damaged_ends } = self;
+        let ranges = Range::join(parts, bases, &mut unreadable);
+        Catalog { ranges, uncommitted, unreadable, damaged_ends }
     }
 
     fn add(&mut self, disk: Arc<dyn Disk>) {

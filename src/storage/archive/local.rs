@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use kvorum_core::{Fetch, LogEnd};
-use kvorum_protocol::{Batch, LogIndex, NodeId};
+use kvorum_protocol::{Batch, BatchHeader, LogIndex, NodeId};
 
 use super::feed::Order;
 use super::inventory::Base;
@@ -49,6 +49,21 @@ impl Local {
         batches
             .truncate(batches.array_windows().position(goes_back).map_or(usize::MAX, |at| at + 1));
         Ok(batches)
+    }
+
+    /// Returns the committed batch that has the index after `end`, if the log still has it.
+    pub fn next_batch(
+        &mut self,
+        end: &LogEnd,
+        order: &Order,
+    ) -> Result<Option<BatchHeader>, WalError> {
+        if !(order.floor..order.last()).contains(&end.index) {
+            return Ok(None);
+        }
+        match self.fetch(end, order, 1) {
+            Err(WalError::Corrupt { .. } | WalError::Missing { .. }) => Ok(None),
+            batches => Ok(batches?.first().map(|batch| *batch.header())),
+        }
     }
 
     /// Returns the node's newest snapshot, unless it is damaged or has just been replaced.

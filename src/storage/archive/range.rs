@@ -31,11 +31,16 @@ impl Range {
     /// Joins parts and bases into ranges, oldest first.
     ///
     /// A cluster that is created again with the same members has the same ID, and so has a copy of
-    /// a store. Only the checksum chain tells their histories apart.
-    pub(super) fn join(parts: Vec<Part>, mut bases: Vec<(BaseFile, Base)>) -> Vec<Range> {
+    /// a store. Only the checksum chain tells their histories apart. If a checksum cannot be read,
+    /// they stay apart, and `errors` gets the cause.
+    pub(super) fn join(
+        parts: Vec<Part>,
+        mut bases: Vec<(BaseFile, Base)>,
+        errors: &mut Vec<ArchiveError>,
+    ) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         for mut chain in Range::chains(parts) {
-            if let Some(range) = ranges.iter_mut().find(|range| range.agrees_with(&chain)) {
+            if let Some(range) = ranges.iter_mut().find(|range| range.agrees_with(&chain, errors)) {
                 range.merge(chain);
             } else {
                 if let Some(trunk) = ranges.iter().find(|range| range.has_branch(&chain)) {
@@ -53,7 +58,7 @@ impl Range {
             };
             let mut owners = Vec::from_iter(ranges.iter_mut().filter(fits));
             if !matches!(&owners[..], [only] if only.sources.contains(&file.source())) {
-                owners.retain(|range| range.has(&at).unwrap_or(true));
+                owners.retain(|range| range.may_have(&at, errors));
             }
             owners.iter_mut().for_each(|range| range.bases.push((file.clone(), base.clone())));
             if owners.is_empty() {
@@ -103,11 +108,11 @@ impl Range {
     }
 
     /// Whether a chain that does not start before this range belongs to its history. The checksum
-    /// at the earlier end covers all that they share. If that is damaged, reading checks the rest.
-    fn agrees_with(&self, chain: &Range) -> bool {
+    /// at the earlier end covers all that they share.
+    fn agrees_with(&self, chain: &Range, errors: &mut Vec<ArchiveError>) -> bool {
         let is_longer = chain.span.end.index > self.span.end.index;
         let (longer, end) = if is_longer { (chain, self.span.end) } else { (self, chain.span.end) };
-        self.is_of(chain.cluster, chain.timeline) && longer.has(&end).unwrap_or(true)
+        self.is_of(chain.cluster, chain.timeline) && longer.may_have(&end, errors)
     }
 
     fn merge(&mut self, mut chain: Range) {
@@ -163,6 +168,34 @@ impl Range {
         Ok(is_found)
     }
 
+    /// Like `has`, but also true if the part is damaged there, because reading checks the rest.
+    fn may_have(&self, at: &LogEnd, errors: &mut Vec<ArchiveError>) -> bool {
+        match self.has(at) {
+            Ok(is_found) => is_found,
+            Err(ArchiveError::Damaged { .. }) => true,
+            Err(ArchiveError::Wal(error)) if error.is_damage() => true,
+            Err(error) => {
+                errors.push(error);
+                false
+            }
+        }
+    }
+
+    /// Whether the range only skips versions up to a time, as a restored cluster does before its
+    /// first entry. Such batches keep the log time of the base.
+    pub(super) fn only_skips_until(&self, time: LogTimeMs) -> bool {
+        let Span { start, first_time, .. } = self.span;
+        let mut skips = false;
+        if first_time == start.time {
+            // The replay reports an error.
+            _ = self.read(start, Some(Point::Time(time)), &mut Vec::new(), &mut |batch, _| {
+                skips = batch.is_gap() || skips && batch.header().log_time > time;
+                if batch.is_gap() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+        }
+        skips
+    }
+
     /// Whether the range starts with the cluster's first entry, and so needs no base.
     pub(super) fn is_complete(&self) -> bool {
         self.span.start.index == LogIndex(0)
@@ -202,13 +235,17 @@ impl Range {
         end.index < own.start.index && (self.shares_source_with(earlier) || is_later)
     }
 
-    /// Whether the other range is only the beginning of this history, which a leader has left in a
-    /// timeline when it was deposed. With a base, it is a store that has stayed behind its copy.
+    /// Whether the other range is only the beginning of this history.
+    #[must_use]
+    pub fn extends(&self, other: &Range) -> bool {
+        self.cluster == other.cluster && self.has(&other.span.end).unwrap_or(false)
+    }
+
+    /// Whether the other range is a beginning that a leader has left in a timeline when it was
+    /// deposed. With a base, it can also be a store that has stayed behind its copy.
     #[must_use]
     pub fn supersedes(&self, other: &Range) -> bool {
-        self.cluster == other.cluster
-            && other.bases.is_empty()
-            && self.has(&other.span.end).unwrap_or(false)
+        other.bases.is_empty() && self.extends(other)
     }
 
     /// Whether the other range is a second history of this cluster from the same period.

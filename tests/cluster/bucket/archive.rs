@@ -1,6 +1,7 @@
 //! Uploads and retention in the bucket of a group.
 
 use std::collections::HashSet;
+use std::fs;
 use std::time::Duration;
 
 use super::*;
@@ -17,6 +18,22 @@ fn ranges(bucket: &Bucket) -> String {
 
 fn is_survey(request: &Request) -> bool {
     request.query.contains_key("start-after")
+}
+
+/// Copies the data directory of a single node. Like a volume snapshot, the copy cannot be
+/// recognized as one.
+fn clone_volume(original: &Cluster, copy: &mut Cluster) {
+    let data = original.data(1).with_extension("copy");
+    succeeds(Command::new("cp").arg("-a").args([&original.data(1), &data]));
+    fs::remove_file(data.join("origin")).unwrap();
+    copy.keep_data_in(1, data);
+}
+
+/// Returns the dry runs of the directories that a refusal lists.
+fn dry_runs(bucket: &Bucket, refusal: &str) -> String {
+    let directories = refusal.split("directory=").skip(1).map(|it| it.lines().next().unwrap());
+    let check = |it| succeeds(&mut bucket.command(&format!("restore {ARCHIVE}/{it} --dry-run")));
+    directories.map(check).collect()
 }
 
 /// Waits until a dry run finds this many keys.
@@ -122,6 +139,10 @@ mod long {
         let empty = response(200, "", "<ListBucketResult></ListBucketResult>");
         bucket.set_faults(move |it| (it.method == "GET").then(|| Fault::Reply(empty.clone())));
         await_state("failing");
+        until("the status names a cause", || {
+            let output = bucket.command("status -u").arg(cluster.address(1)).run();
+            String::from_utf8_lossy(&output.stderr).find(&format!("an object named {ARCHIVE},"))
+        });
         bucket.heal();
         await_state("ok");
     }
@@ -162,9 +183,7 @@ mod long {
         let (mut original, mut copy) = (start(&bucket, 1, &[]), prepare(&bucket, 1, &[]));
         run(&original, "SET before 1");
         await_archive(&original);
-        let data = original.data(1).with_extension("copy");
-        succeeds(Command::new("cp").arg("-a").args([&original.data(1), &data]));
-        copy.keep_data_in(1, data);
+        clone_volume(&original, &mut copy);
         copy.start_node(1);
         (0..5).for_each(|key| _ = run(&copy, &format!("SET {key} 1")));
         await_archive(&copy);
@@ -188,9 +207,7 @@ mod long {
         let (original, mut copy) = (start(&bucket, 1, &[]), prepare(&bucket, 1, &[]));
         run(&original, "MSET a 1 b 2 c 3");
         await_archive(&original);
-        let data = original.data(1).with_extension("copy");
-        succeeds(Command::new("cp").arg("-a").args([&original.data(1), &data]));
-        copy.keep_data_in(1, data);
+        clone_volume(&original, &mut copy);
         copy.start_node(1);
         run(&copy, "FLUSHALL");
         await_archive(&copy);
@@ -199,11 +216,140 @@ mod long {
             let output = bucket.command(&format!("restore {ARCHIVE} --dry-run")).run();
             (output.status.code() == Some(2)).then(|| String::from_utf8(output.stderr).unwrap())
         });
-        let directories = refusal.split("directory=").skip(1).map(|it| it.lines().next().unwrap());
-        let check =
-            |it| succeeds(&mut bucket.command(&format!("restore {ARCHIVE}/{it} --dry-run")));
-        let lines = String::from_iter(directories.map(check));
+        let lines = dry_runs(&bucket, &refusal);
         assert!(lines.contains(" keys=3 ") && lines.contains(" keys=0 "), "{lines}");
+    }
+
+    #[test]
+    fn a_copy_leaves_the_directory_of_its_stopped_original() {
+        let bucket = Bucket::in_memory();
+        let mut cluster = start(&bucket, 1, &[]);
+        run(&cluster, "MSET a 1 b 2 c 3");
+        await_archive(&cluster);
+        cluster.terminate(1);
+        let (data, copy) = (cluster.data(1), cluster.data(1).with_extension("copy"));
+        succeeds(Command::new("cp").arg("-a").args([&data, &copy]));
+        cluster.keep_data_in(1, copy);
+        // Only the first start finds that the files are a copy.
+        bucket.set_faults(|_| Some(Fault::Error(503, "SlowDown")));
+        for _ in 0..3 {
+            cluster.start_node(1);
+            run(&cluster, "FLUSHALL");
+            cluster.kill(1);
+            bucket.heal();
+            cluster.start_node(1);
+            await_archive(&cluster);
+            cluster.kill(1);
+        }
+        let refusal = error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run")));
+        assert_has(&refusal, "if the store was moved");
+        let lines = dry_runs(&bucket, &refusal);
+        assert!(lines.contains(" keys=3 ") && lines.contains(" keys=0 "), "{lines}");
+        assert_eq!(lines.lines().count(), 2, "{lines}");
+    }
+
+    #[test]
+    fn two_restores_of_one_backup_are_both_listed() {
+        let bucket = Bucket::in_memory();
+        let (source, backup) = (Cluster::start(1), "s3://backups/today.kv");
+        succeeds(bucket.command(&format!("backup {backup} -u")).arg(source.address(1)));
+        let mut cluster = prepare(&bucket, 1, &[]);
+        for command in ["SET a 1", "MSET b 1 c 1"] {
+            cluster.restore(bucket.command(""), backup.as_ref(), &[]);
+            run(&cluster, command);
+            await_archive(&cluster);
+            cluster.kill(1);
+            fs::remove_dir_all(cluster.data(1)).unwrap();
+        }
+        let refusal = error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run")));
+        let lines = dry_runs(&bucket, &refusal);
+        assert!(lines.contains(" keys=1 ") && lines.contains(" keys=2 "), "{lines}");
+    }
+
+    #[test]
+    fn the_log_is_uploaded_while_every_listing_fails() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        await_archive(&cluster);
+        bucket.set_faults(|it| (it.method == "GET").then_some(Fault::Error(500, "InternalError")));
+        write_until(&cluster, "it is reported", || cluster.node(1).status("archive") == "failing");
+        run(&cluster, "SET last 1");
+        await_archive(&cluster);
+        bucket.heal();
+        await_keys(&bucket, 2);
+    }
+
+    #[test]
+    fn a_hole_is_filled_after_a_temporary_error() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        for key in 1..=4 {
+            run(&cluster, &format!("SET {key} 1"));
+            await_archive(&cluster);
+        }
+        let lost = bucket.keys("log-").remove(1);
+        bucket.with_objects(|objects| objects.remove(&lost));
+        bucket.set_faults(move |it| it.path.ends_with(&lost).then_some(Fault::Error(503, "Busy")));
+        poll(Duration::from_millis(200), "the status has the error", || {
+            let output = bucket.command("status -u").arg(cluster.address(1)).run();
+            String::from_utf8_lossy(&output.stderr).find("Busy: As told (HTTP 503)")
+        });
+        run(&cluster, "SET 5 1");
+        await_archive(&cluster);
+        bucket.heal();
+        await_keys(&bucket, 5);
+        assert_eq!(ranges(&bucket).lines().count(), 1, "every point is back");
+        assert_eq!(cluster.node(1).status_number("archive_gaps"), 0);
+    }
+
+    #[test]
+    fn the_latest_state_is_checked_without_a_listing_of_all_objects() {
+        let bucket = Bucket::in_memory();
+        bucket.set_faults(|it| {
+            (is_survey(it) && it.query["prefix"].ends_with('/')).then_some(Fault::Cut(0))
+        });
+        let cluster = start(&bucket, 1, &[]);
+        for key in 1..=4 {
+            run(&cluster, &format!("SET {key} 1"));
+            await_archive(&cluster);
+        }
+        let lost = bucket.keys("log-").remove(1);
+        bucket.with_objects(|objects| objects.remove(&lost));
+        await_keys(&bucket, 4);
+    }
+
+    #[test]
+    fn a_failed_download_is_no_agreement_of_two_histories() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &[]);
+        await_archive(&cluster);
+        bucket.set_faults(|_| Some(Fault::Error(403, "AccessDenied")));
+        run(&cluster, "SET a 1");
+        let data = cluster.data(1).with_extension("copy");
+        succeeds(Command::new("cp").arg("-a").args([&cluster.data(1), &data]));
+        run(&cluster, "SET b 1");
+        bucket.heal();
+        await_archive(&cluster);
+        // The copy's log ends within a segment.
+        let ranges = || bucket.command(&format!("wal ranges {ARCHIVE}")).arg(&data).run();
+        assert_eq!(String::from_utf8_lossy(&ranges().stdout).lines().count(), 1);
+        bucket.set_faults(|it| it.path.contains("log-").then_some(Fault::Error(403, "Offline")));
+        let output = ranges();
+        assert!(!output.status.success(), "{output:?}");
+        assert_has(&String::from_utf8_lossy(&output.stderr), "Offline");
+    }
+
+    #[test]
+    fn a_lost_segment_before_the_newest_snapshot_is_a_gap() {
+        let bucket = Bucket::in_memory();
+        let cluster = start(&bucket, 1, &["--archive-retention=40s"]);
+        await_archive(&cluster);
+        let before = bucket.keys("log-").len();
+        write_until(&cluster, "there is a second base", || bucket.keys("snapshot-").len() == 2);
+        let lost = bucket.keys("log-").into_iter().nth_back(before + 2).unwrap();
+        bucket.with_objects(|objects| objects.remove(&lost));
+        bucket.set_faults(move |it| it.path.ends_with(&lost).then_some(Fault::Error(400, "Bad")));
+        cluster.node(1).wait_for_status("archive_gaps", |gaps| gaps == 1);
     }
 
     #[test]

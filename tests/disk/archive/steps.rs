@@ -145,6 +145,8 @@ fn a_log_that_has_lost_archived_entries_starts_a_new_history() {
         let is_ambiguous =
             matches!(restore(&[&archive], at(7)), Err(ArchiveError::Ambiguous { .. }));
         assert_eq!(is_ambiguous, base < 8);
+        let [old, new] = &catalog(&[&archive]).ranges[..] else { panic!() };
+        assert!(!new.succeeds(old), "it is taken for a gap after {batches} batches");
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvorum_bucket::Address;
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
-use kvorum_storage::archive::{Order, Progress, Role};
+use kvorum_storage::archive::{Order, Role};
 use kvorum_storage::disk::Disk;
 
 use crate::clock;
@@ -91,7 +91,8 @@ impl ArchiveDriver {
         ArchiveStatus { index: restorable.index, lag, is_lagging: lag >= self.lag_max, progress }
     }
 
-    /// Archives the rest of the log, unless that fails or takes until `deadline`.
+    /// Archives the rest of the log and saves the ages of the files, unless that fails or takes
+    /// until `deadline`.
     pub fn finish(&self, node: &Node, deadline: Instant) {
         let now = clock::now();
         let has_led = self.led_at.is_some_and(|at| now.monotonic.since(at) < HANDOVER_MAX);
@@ -103,10 +104,9 @@ impl ArchiveDriver {
         let order = Order { role, is_final: true, ..order(&now, node) };
         let last = order.last();
         self.thread.submit(order);
-        let is_done = |progress: &Progress| progress.restorable.index >= last;
-        let progress = self.thread.wait(deadline.since(now.monotonic).min(FINISH_MAX), is_done);
+        let progress = self.thread.wait(deadline.since(now.monotonic).min(FINISH_MAX));
         // A follower leaves a bucket to its leader.
-        if !is_done(&progress) && (!self.is_shared || role != Role::Follower) {
+        if progress.restorable.index < last && (!self.is_shared || role != Role::Follower) {
             log::warn!(
                 "stopping: the archive lacks entries up to version {last}; the next start \
                  archives them"

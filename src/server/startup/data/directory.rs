@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use kvorum_core::DirtyFlag;
 use kvorum_core::{Recovery, ReplayError, SessionBounds, SnapshotHead};
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
-use kvorum_protocol::{ClusterId, LogIndex, Lsn};
+use kvorum_protocol::{ClusterId, LogIndex, Lsn, NodeId};
 use kvorum_state::State;
 use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::Tiering;
@@ -22,6 +22,7 @@ use kvorum_storage::{dirty_flag, hash_secret, history_id, last_stop, origin};
 use super::repair::repair;
 use crate::service_manager::ServiceManager;
 use crate::startup::error::ServeError;
+use crate::workers::archive_location;
 use crate::workers::values::VERIFY_NAME;
 use kvorum_config::Config;
 
@@ -182,14 +183,16 @@ fn read(
     // The file rarely exists.
     _ = disk.remove(VERIFY_NAME);
     let Replay { mut recovery, log_bytes, .. } = replay;
-    distrust_copy(&**disk, &mut recovery);
+    distrust_copy(disk, config.id, &mut recovery);
     Ok(Data { writer, recovery, snapshots, log_bytes })
 }
 
 /// Makes the node uncertain if its files are a copy, which may lack entries that it has confirmed.
-fn distrust_copy(disk: &dyn Disk, recovery: &mut Recovery) {
-    let mut stored = Ok(());
-    if origin::is_copy(disk) && recovery.become_uncertain() {
+/// A copy of the only voter is another store, which needs its own archive.
+fn distrust_copy(shared: &Arc<dyn Disk>, own: NodeId, recovery: &mut Recovery) {
+    let (disk, mut stored) = (&**shared, Ok(()));
+    let is_copy = origin::is_copy(disk);
+    if is_copy && recovery.become_uncertain() {
         log::warn!(
             "the files in {} are a copy, and may lack writes after index {}; the node recovers \
              them from any other voter that has them",
@@ -197,6 +200,9 @@ fn distrust_copy(disk: &dyn Disk, recovery: &mut Recovery) {
             recovery.last_index()
         );
         stored = dirty_flag::store(disk, recovery.flag);
+    }
+    if is_copy && recovery.members().is_some_and(|it| it.voters().all(|voter| voter.id == own)) {
+        stored = stored.and(archive_location::note_copy(Arc::clone(shared)));
     }
     // On a full disk, the next start comes to the same result.
     if let Err(error) = stored.and_then(|()| origin::renew(disk)) {

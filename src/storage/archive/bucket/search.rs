@@ -10,7 +10,6 @@ use crate::archive::feed::Order;
 use crate::archive::inventory::Base;
 use crate::archive::local::Local;
 use crate::archive::point::{Timeline, continues};
-use crate::wal::WalError;
 
 /// The newest objects of a timeline.
 #[derive(Clone, Debug)]
@@ -90,14 +89,10 @@ impl Tip {
             Some(end) if end == order.committed => Relation::Own,
             Some(end) if order.has_diverged_from(&end) => Relation::Foreign,
             Some(end) if end.index >= order.last() => Relation::Ahead,
-            Some(end) if end.index < order.floor => Relation::Unknown,
-            Some(end) => match local.fetch(&end, order, 1) {
-                Ok(next) if next.first().is_some_and(|it| continues(&end, it.header())) => {
-                    Relation::Own
-                }
-                Ok(_) => Relation::Foreign,
-                Err(WalError::Corrupt { .. } | WalError::Missing { .. }) => Relation::Unknown,
-                Err(error) => return Err(error.into()),
+            Some(end) => match local.next_batch(&end, order)? {
+                Some(next) if continues(&end, &next) => Relation::Own,
+                Some(_) => Relation::Foreign,
+                None => Relation::Unknown,
             },
         })
     }

@@ -2,13 +2,14 @@
 //! learn which entries they need not keep.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_bucket::{Address, Bucket, ErrorKind, Retries, Upload};
 use kvorum_core::LogEnd;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, Term};
 
-use super::maintenance::{Findings, Hole, Maintenance};
+use super::maintenance::{Findings, Hole, Maintenance, pause_ms};
 use super::names::{SegmentName, base_name};
 use super::search::{Relation, Tip, other_tips};
 use crate::archive::destination::{Anchor, BaseCopy, Destination, Permits};
@@ -20,8 +21,7 @@ use crate::archive::point::{Checkpoint, Timeline, continues};
 use crate::archive::retention::Retention;
 use crate::archive::segment::Segment;
 
-/// The leader lists the newest segment and base this often, unless a survey has just seen them. It
-/// thereby notices another writer, or that the objects are gone. Followers do so only after writes.
+/// A follower lists the newest segment and base this often, while the group has writes.
 const REFRESH_MS: u64 = 30_000;
 
 /// A follower that has seen the bucket lag lists again after this time.
@@ -37,8 +37,13 @@ const AHEAD_PAUSE_MS: u64 = 1000;
 /// of the store. After this time, it is the latter.
 const AHEAD_MS_MAX: u64 = 10_000;
 
-/// After this many losses in a row, uploading the objects again is no remedy.
+/// After this many losses in a row, uploading the objects again is no remedy. The pause before the
+/// next base then doubles with each loss, this many times at most.
 const LOSSES_MAX: u32 = 2;
+const DOUBLINGS_MAX: u32 = 7;
+
+/// The pause after an error in filling a hole.
+const FILL_PAUSE_MS: u64 = 5000;
 
 /// The archiver retries by itself, and reports the error meanwhile.
 const RETRIES: Retries = Retries { patience: Duration::ZERO, report: |_| {} };
@@ -51,6 +56,8 @@ pub struct BucketConfig {
     pub interval: Duration,
     /// The last value of [`Progress::timeline`], also from before a restart.
     pub timeline: Option<u64>,
+    /// Whether the store is a copy that has no timeline yet. It must not continue its original's.
+    pub is_copy: bool,
     /// Returns a random ID for a new timeline.
     pub new_id: fn() -> u64,
 }
@@ -71,12 +78,16 @@ pub(in crate::archive) struct SharedBucket {
     /// A run without a base is known to be unbroken only from this index on. Its earlier objects
     /// may have been deleted.
     unbroken_from: LogIndex,
-    /// Whether the run has lost its base, until the archiver has counted that.
-    has_lost_base: bool,
+    /// Whether the run has lost a part, until the archiver has counted that.
+    has_new_gap: bool,
     /// How often the objects have vanished since a survey last found them.
     losses: u32,
+    /// The time of the last of these losses.
+    lost_at_ms: u64,
     /// The part of a hole that is still to be uploaded.
     hole: Option<Hole>,
+    /// The time and the error of the last attempt to fill it.
+    fill_failure: Option<(u64, Arc<str>)>,
     /// The hole that the last survey has found.
     last_hole: Option<Hole>,
     /// The end of the newest hole that cannot be filled. No run reaches across it.
@@ -89,6 +100,8 @@ pub(in crate::archive) struct SharedBucket {
     upload: Option<(u64, LogIndex)>,
     /// Whether the group has had restorable objects, so that a new timeline leaves a gap.
     has_history: bool,
+    /// See [`BucketConfig::is_copy`].
+    is_copy: bool,
     maintenance: Maintenance,
 }
 
@@ -109,6 +122,7 @@ impl SharedBucket {
         SharedBucket {
             tip: Tip::empty(&config.address, timeline),
             has_history: config.timeline.is_some(),
+            is_copy: config.is_copy,
             archive: config.address,
             interval_ms: u64::try_from(config.interval.as_millis()).unwrap_or(u64::MAX),
             write_bytes,
@@ -116,9 +130,11 @@ impl SharedBucket {
             bucket: None,
             listed: None,
             unbroken_from: LogIndex(0),
-            has_lost_base: false,
+            has_new_gap: false,
             losses: 0,
+            lost_at_ms: 0,
             hole: None,
+            fill_failure: None,
             last_hole: None,
             broken_at: LogIndex(0),
             ahead_since: None,
@@ -142,17 +158,14 @@ impl SharedBucket {
         order.is_final || self.end_index() < goal || order.has_passed(self.interval_ms, Some(at_ms))
     }
 
-    /// In an idle group, only the leader makes requests.
+    /// A writer that knows its timeline leaves the listings to its surveys.
     fn is_listing_due(&self, order: &Order, term: Option<Term>) -> bool {
         let Some(listed) = self.listed else { return true };
         let has_passed = |ms| order.has_passed(ms, Some(listed.at_ms));
         if term.is_some() {
-            let is_working = self.end_index() < order.last() && self.is_upload_due(order);
-            let is_checking = order.role == Role::Leader && self.tip.has_history();
             return term != listed.term
                 || listed.is_outdated
-                || self.ahead_since.is_some() && has_passed(AHEAD_PAUSE_MS)
-                || (is_working || is_checking) && has_passed(REFRESH_MS);
+                || self.ahead_since.is_some() && has_passed(AHEAD_PAUSE_MS);
         }
         let lag_ms = self.tip.end().map(|end| listed.time.0.saturating_sub(end.time.0));
         let is_lagging = lag_ms.is_some_and(|ms| ms > REFRESH_MS);
@@ -179,6 +192,7 @@ impl SharedBucket {
         let is_continuing =
             self.listed.is_some_and(|it| it.term == term) && self.ahead_since.is_none();
         self.has_history |= self.tip.has_history();
+        self.is_copy &= !self.has_history;
         let mut tip = self.tip.clone();
         tip.read(&bucket, order.floor)?;
         let [former_base, base] = [&self.tip, &tip].map(|it| it.base_end().map(|end| end.index));
@@ -188,8 +202,8 @@ impl SharedBucket {
                 tip.directory
             );
             // Without any object, the archiver counts the gap when it starts a run.
-            self.has_lost_base |= tip.run.is_some();
-            self.losses += 1;
+            self.has_new_gap |= tip.run.is_some();
+            (self.losses, self.lost_at_ms) = (self.losses + 1, order.now_ms);
         }
         let is_unchanged = is_continuing && before.is_some() && tip.end() == before;
         let mut relation = match term {
@@ -199,7 +213,7 @@ impl SharedBucket {
         // A timeline that does not grow may have been left for another one.
         let is_complete = tip.end().is_some_and(|end| end.index >= order.last());
         let is_live = is_continuing && is_unchanged == term.is_some();
-        if relation != Relation::Own || !(is_live || is_complete) {
+        if !self.is_copy && (relation != Relation::Own || !(is_live || is_complete)) {
             for other in other_tips(&bucket, &self.archive, tip.timeline, order.floor)? {
                 let its = other.relation(order, local)?;
                 self.has_history |= its == Relation::Unknown && other.has_history();
@@ -223,7 +237,7 @@ impl SharedBucket {
             time: order.committed.time,
             is_outdated: false,
         });
-        if self.has_lost_base || tip.end() != before {
+        if self.has_new_gap || tip.end() != before {
             self.unbroken_from = tip.end().map_or(LogIndex(0), |end| end.index);
         }
         let is_same = self.adopt(tip, relation, order);
@@ -239,13 +253,14 @@ impl SharedBucket {
         }
     }
 
-    fn apply(&mut self, Findings { at_ms, is_tip_intact, hole }: Findings) {
-        match (is_tip_intact, &mut self.listed) {
-            (Some(false), Some(listed)) => return listed.is_outdated = true,
-            (Some(true), Some(listed)) => listed.at_ms = listed.at_ms.max(at_ms),
-            _ => {}
+    fn apply(&mut self, Findings { is_brief, has_other_tip, hole }: Findings) {
+        if has_other_tip {
+            return self.listed.iter_mut().for_each(|listed| listed.is_outdated = true);
         }
         self.losses *= u32::from(!self.tip.has_history());
+        if is_brief && hole.is_none() {
+            return;
+        }
         let hole = hole.filter(|hole| hole.end.index > self.broken_at);
         match mem::replace(&mut self.last_hole, hole) {
             // Filling it has not helped.
@@ -255,23 +270,30 @@ impl SharedBucket {
     }
 
     /// Uploads the first segment of a hole again, if the node's log still has its batches.
-    fn fill(&mut self, hole: Hole, order: &Order, local: &mut Local) {
+    fn fill(&mut self, hole: Hole, order: &Order, local: &mut Local) -> Result<(), ArchiveError> {
         let Hole { start, end, run } = hole;
-        let fetched = (start.index >= order.floor && start.index < order.last())
-            .then(|| local.fetch(&start, order, self.write_bytes).ok());
-        let mut batches = fetched.flatten().unwrap_or_default();
+        if !local.next_batch(&start, order)?.is_some_and(|next| continues(&start, &next)) {
+            self.give_up(hole);
+            return Ok(());
+        }
+        let mut batches = local.fetch(&start, order, self.write_bytes)?;
         batches.retain(|batch| batch.header().last_index() <= end.index);
-        let uploaded = (batches.first().is_some_and(|first| continues(&start, first.header())))
-            .then(|| self.put(run, start, &batches, None).ok());
-        match uploaded.flatten() {
-            Some(start) if start.index < end.index => self.hole = Some(Hole { start, ..hole }),
-            Some(_) => {
+        match (!batches.is_empty()).then(|| self.put(run, start, &batches, None)).transpose() {
+            Ok(Some(start)) if start.index < end.index => self.hole = Some(Hole { start, ..hole }),
+            Ok(Some(_)) => {
                 let (directory, end) = (&self.tip.directory, end.index);
                 log::warn!("{directory} lacked entries up to version {end}; uploaded them again");
                 self.maintenance.hasten();
             }
-            None => self.give_up(hole),
+            Ok(None) => self.give_up(hole),
+            // The server will refuse this object again.
+            Err(ArchiveError::Bucket(error)) if error.kind == ErrorKind::Other => {
+                log::warn!("{error}");
+                self.give_up(hole);
+            }
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 
     /// Turns a hole into a gap.
@@ -283,9 +305,9 @@ impl SharedBucket {
             start.index,
             end.index
         );
-        let had_history = self.tip.has_history();
+        // A former leader has counted a hole before the run.
+        self.has_new_gap |= self.tip.run.is_some_and(|(start, _)| start < end.index);
         self.break_run(end.index);
-        self.has_lost_base |= had_history && !self.tip.has_history();
     }
 
     /// Uploads a segment, and returns its end.
@@ -368,22 +390,36 @@ impl Destination for SharedBucket {
         retention.note(self.tip.end());
         if !leads || !is_same || self.tip.run.is_none() {
             self.maintenance.reset();
-            (self.hole, self.last_hole) = (None, None);
+            (self.hole, self.last_hole, self.fill_failure) = (None, None, None);
             self.losses *= u32::from(leads);
-        } else if let Some(hole) = self.hole.take() {
-            self.fill(hole, order, local);
+        } else if let Some(hole) = self.hole {
+            if order.has_passed(FILL_PAUSE_MS, self.fill_failure.as_ref().map(|it| it.0)) {
+                self.hole = None;
+                let error = self.fill(hole, order, local).err();
+                if let Some(error) = &error {
+                    if self.fill_failure.is_none() {
+                        log::warn!("replacing a lost object failed and will be retried: {error}");
+                    }
+                    self.hole = Some(hole);
+                }
+                self.fill_failure = error.map(|error| (order.now_ms, error.to_string().into()));
+            }
         } else if !order.is_final {
             let bucket = self.bucket().clone();
             self.maintenance.start(&bucket, &self.tip, order, retention);
         }
+        let is_backing_off = self.losses.checked_sub(LOSSES_MAX).is_some_and(|excess| {
+            let pause_ms = pause_ms(retention) << excess.min(DOUBLINGS_MAX);
+            !self.tip.has_history() && !order.has_passed(pause_ms, Some(self.lost_at_ms))
+        });
         Ok(Permits {
             log: is_due,
-            bases: leads && is_same,
+            bases: leads && is_same && !is_backing_off,
             defers_base: self.maintenance.is_aborting(),
-            has_more: self.hole.is_some(),
+            has_more: self.hole.is_some() && self.fill_failure.is_none(),
             has_failed: false,
             is_late: self.has_history,
-            has_new_gap: mem::take(&mut self.has_lost_base),
+            has_new_gap: mem::take(&mut self.has_new_gap),
         })
     }
 
@@ -410,14 +446,17 @@ impl Destination for SharedBucket {
         progress.seen_at_ms = self.listed.filter(|it| it.term.is_none()).map(|it| it.at_ms);
         progress.bytes = self.maintenance.size.bytes;
         progress.retention_failure.clone_from(&self.maintenance.failure);
-        if self.losses >= LOSSES_MAX && progress.failure.is_none() {
+        let vanish = (self.losses >= LOSSES_MAX).then(|| {
             let message = format!(
-                "the objects in {} vanish after their upload; stop what deletes them, or delete \
-                 an object that has the name of this directory or of a parent",
-                self.tip.directory
+                "the objects in {} vanish after their upload; stop what deletes them, or move away \
+                 an object named {}, or named like another parent of theirs, which hides them",
+                self.tip.directory, self.archive
             );
-            progress.failure = Some(message.into());
-        }
+            message.into()
+        });
+        let unfilled = self.fill_failure.as_ref().map(|it| Arc::clone(&it.1));
+        let unlisted = self.maintenance.brief_failure.clone();
+        progress.failure = progress.failure.take().or(unfilled).or(unlisted).or(vanish);
     }
 
     fn restart(&mut self, start: LogEnd) {
