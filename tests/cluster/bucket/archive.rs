@@ -249,21 +249,37 @@ mod long {
     }
 
     #[test]
-    fn two_restores_of_one_backup_are_both_listed() {
-        let bucket = Bucket::in_memory();
+    fn two_restores_of_one_backup_with_one_cluster_id_are_both_listed() {
+        let (bucket, directory) = (Bucket::in_memory(), tempfile::tempdir().unwrap());
         let (source, backup) = (Cluster::start(1), "s3://backups/today.kv");
         succeeds(bucket.command(&format!("backup {backup} -u")).arg(source.address(1)));
-        let mut cluster = prepare(&bucket, 1, &[]);
-        for command in ["SET a 1", "MSET b 1 c 1"] {
-            cluster.restore(bucket.command(""), backup.as_ref(), &[]);
-            run(&cluster, command);
-            await_archive(&cluster);
-            cluster.kill(1);
-            fs::remove_dir_all(cluster.data(1)).unwrap();
+        for archive in [ARCHIVE, directory.path().to_str().unwrap()] {
+            let places = vec![bucket.place(), bucket.place()];
+            let mut cluster = Cluster::prepare_at(places, 2, &["--archive-dir", archive]);
+            let members = [1, 2].map(|id| {
+                format!("--member={id}={}/{}", cluster.address(id), cluster.peer_address(id))
+            });
+            for command in ["SET a 1", "MSET b 1 c 1"] {
+                for id in 1..=2 {
+                    let mut restore = bucket.command(&format!("restore {backup} --id={id}"));
+                    succeeds(restore.args(&members).arg("--data").arg(cluster.data(id)));
+                    cluster.start_node(id);
+                }
+                run(&cluster, command);
+                await_archive(&cluster);
+                (1..=2).for_each(|id| cluster.kill(id));
+                (1..=2).for_each(|id| fs::remove_dir_all(cluster.data(id)).unwrap());
+            }
+            let check =
+                |flags: &str| bucket.command(&format!("restore {archive} --dry-run {flags}"));
+            let refusal = error_of(&mut check(""));
+            assert_has(&refusal, "of stores with one cluster ID");
+            let times =
+                refusal.split("last_write=").skip(1).filter_map(|it| it.split_whitespace().next());
+            let lines =
+                String::from_iter(times.map(|it| succeeds(&mut check(&format!("--to-time {it}")))));
+            assert!(lines.contains(" keys=1 ") && lines.contains(" keys=2 "), "{refusal}{lines}");
         }
-        let refusal = error_of(&mut bucket.command(&format!("restore {ARCHIVE} --dry-run")));
-        let lines = dry_runs(&bucket, &refusal);
-        assert!(lines.contains(" keys=1 ") && lines.contains(" keys=2 "), "{lines}");
     }
 
     #[test]

@@ -11,12 +11,11 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{fails, succeeds, text, version, wait_until_archived, wal};
-use crate::support::cluster::Cluster;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
 use crate::support::process::Run as _;
 use crate::support::resp::Resp;
-use crate::support::server::{Server, kvorum};
+use crate::support::server::Server;
 use crate::support::{tool, until};
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
@@ -181,29 +180,6 @@ mod slow {
         let lines = times.map(|time| succeeds(&[&check[..], &["--to-time", time]].concat()));
         let [first, second] = &Vec::from_iter(lines)[..] else { panic!("{refusal}") };
         assert!(first.contains(" keys=1 ") && second.contains(" keys=5 "), "{first}{second}");
-    }
-
-    #[test]
-    fn a_second_restore_of_a_backup_does_not_hide_the_first() {
-        let temp = tempfile::tempdir().unwrap();
-        let [archive, backup] = ["archive", "backup"].map(|it| temp.path().join(it));
-        succeeds(&["backup", text(&backup), "--servers", Server::start(&[]).address()]);
-        // The same member list gives the same cluster ID.
-        let mut cluster = Cluster::prepare(1, 1, &["--archive-dir", text(&archive)]);
-        for keys in 1..=2 {
-            cluster.restore(kvorum(), &backup, &[]);
-            let server = cluster.node(1);
-            (0..keys).for_each(|key| assert_eq!(server.text().ask(&format!("SET {key} 1")), "OK"));
-            wait_until_archived(server);
-            cluster.kill(1);
-            fs::remove_dir_all(cluster.data(1)).unwrap();
-        }
-        let check = ["restore", text(&archive), "--dry-run"];
-        let refusal = fails(&check, 2);
-        let times = refusal.split("last_write=").skip(1).map(|rest| rest.lines().next().unwrap());
-        let lines = times.map(|time| succeeds(&[&check[..], &["--to-time", time]].concat()));
-        let lines = String::from_iter(lines);
-        assert!(lines.contains(" keys=1 ") && lines.contains(" keys=2 "), "{refusal}{lines}");
     }
 
     #[test]

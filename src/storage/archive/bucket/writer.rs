@@ -286,8 +286,11 @@ impl SharedBucket {
                 self.maintenance.hasten();
             }
             Ok(None) => self.give_up(hole),
-            // The server will refuse this object again.
-            Err(ArchiveError::Bucket(error)) if error.kind == ErrorKind::Other => {
+            // The server refuses this object, unless the credentials or the endpoint are failing.
+            Err(ArchiveError::Bucket(error))
+                if error.kind == ErrorKind::Other
+                    && self.bucket().list(&self.tip.directory, "", None, 1).is_ok() =>
+            {
                 log::warn!("{error}");
                 self.give_up(hole);
             }
