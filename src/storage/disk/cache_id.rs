@@ -10,9 +10,9 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Statx, StatxFlags, fstatfs, statx};
+use rustix::fs::{AtFlags, FsWord, Statx, StatxFlags, fstatfs, statx};
 
-use super::kinds::{BTRFS, EXT4, TMPFS, XFS};
+use super::kinds::{BTRFS, EXT4, NFS, OVERLAY, TMPFS, XFS, ZFS};
 
 /// `STATX_MNT_ID_UNIQUE` of Linux 6.8. Earlier kernels give a new mount the ID of a former one.
 const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
@@ -24,10 +24,16 @@ const BTRFS_INFO: u32 = 0x8400_941f;
 pub(super) fn cache_id(path: &Path) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let directory = File::open(path).ok()?;
+    // A mount of FUSE, 9p or SMB can outlive a power failure of its server, and lose writes in it.
+    // An NFS client sends those again.
+    let kind = fstatfs(&directory).ok()?.f_type;
+    if ![EXT4, XFS, BTRFS, TMPFS, NFS, OVERLAY, ZFS].contains(&kind) {
+        return None;
+    }
     let mask = UNIQUE_MOUNT_ID | StatxFlags::INO | StatxFlags::BTIME;
     let found = statx(&directory, "", AtFlags::EMPTY_PATH, mask).ok()?;
     let has_mount_id = found.stx_mask & UNIQUE_MOUNT_ID.bits() != 0;
-    let instance = instance(&directory, &found)
+    let instance = instance(&directory, kind, &found)
         .map(|number| format!("instance {number}"))
         .or_else(|| has_mount_id.then(|| format!("mount {}", found.stx_mnt_id)))?;
     // A copy of the directory has another inode, or a reused one with a later birth time.
@@ -36,20 +42,19 @@ pub(super) fn cache_id(path: &Path) -> Option<String> {
 }
 
 /// Returns a number that changes when the file system is mounted after its last unmount.
-fn instance(directory: &File, found: &Statx) -> Option<u64> {
+fn instance(directory: &File, kind: FsWord, found: &Statx) -> Option<u64> {
     let device = format!("{}:{}", found.stx_dev_major, found.stx_dev_minor);
     let of_block_device = |driver: &str| {
         let link = fs::read_link(format!("/sys/dev/block/{device}")).ok()?;
         Some(format!("/sys/fs/{driver}/{}", link.file_name()?.display()))
     };
-    let path = match fstatfs(directory).ok()?.f_type {
+    let path = match kind {
         EXT4 => of_block_device("ext4")?,
         XFS => of_block_device("xfs")?,
         BTRFS => format!("/sys/fs/btrfs/{}", btrfs_uuid(directory)?),
         // Its files do not outlive their cache.
         TMPFS => return Some(0),
-        // FUSE and NFS. The entry of a real device would outlive the file system.
-        _ if found.stx_dev_major == 0 => format!("/sys/class/bdi/{device}"),
+        NFS => format!("/sys/class/bdi/{device}"),
         _ => return None,
     };
     Some(fs::metadata(path).ok()?.ino())
