@@ -13,7 +13,7 @@ use kvorum_core::rebuild::generation;
 use kvorum_placement::SetAside;
 use kvorum_protocol::shards::ROOT;
 use kvorum_storage::RESERVE_NAME;
-use kvorum_storage::disk::{Disk as _, FileDisk, PRESERVED_NAME};
+use kvorum_storage::disk::{Disk as _, FileDisk, PRESERVED_NAME, is_reserved_inode};
 use kvorum_storage::wal::{self, IDENTITY_NAME, Identity};
 
 use crate::Error;
@@ -43,7 +43,8 @@ pub(crate) fn keep(data: &Path, group: u32, member: &Identity) -> Result<PathBuf
         ignore_missing(fs::remove_dir_all(tmp))?;
         DirBuilder::new().mode(0o700).create(tmp)?;
         let mut names = FileDisk::open_read_only(&own).list()?;
-        names.retain(|it| it == IDENTITY_NAME || directory::is_node_file(it) && it != RESERVE_NAME);
+        names.retain(|it| it == IDENTITY_NAME || directory::is_node_file(it));
+        names.retain(|it| it != RESERVE_NAME && !is_reserved_inode(it));
         names.iter().try_for_each(|name| fs::hard_link(own.join(name), tmp.join(name)))?;
         File::open(tmp)?.sync_all()?;
         fs::rename(tmp, &kept)

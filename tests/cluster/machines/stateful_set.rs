@@ -213,6 +213,8 @@ fn a_replaced_pod_sets_aside_a_member_that_has_replicated_before_it_saved_a_plac
     let mut paths = fs::read_dir(&data).unwrap().map(|it| it.unwrap().path());
     let kept = paths.find(|it| it.to_string_lossy().contains("before-rebuild-")).unwrap();
     assert_eq!(fs::read(kept.join("identity")).unwrap(), identity);
+    let mut names = fs::read_dir(&kept).unwrap().map(|it| it.unwrap().file_name());
+    assert!(!names.any(|it| it.to_string_lossy().contains("reserve")), "the reserves have no data");
     succeeds(kvorum().args(["wal", "verify"]).arg(kept));
 }
 
