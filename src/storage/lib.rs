@@ -45,7 +45,7 @@ pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 /// Whether a file in the data directory has no fixed name, and is neither a segment nor a snapshot.
 #[must_use]
 pub fn is_auxiliary(name: &str) -> bool {
-    disk::is_reserved_inode(name) || name.starts_with(wal::CUT_PREFIX)
+    disk::is_reserved_inode(name) || name.starts_with(disk::CUT_PREFIX)
 }
 
 /// Whether a file in the data directory is one that the node deletes or reuses by itself.

@@ -14,7 +14,7 @@ use std::io;
 
 use kvorum_values::{FREE_SPACE, PendingAllocation};
 
-use crate::disk::Disk;
+use crate::disk::{CUT_PREFIX, Disk};
 use crate::snapshot::{self, SnapshotInfo};
 
 /// The name of the file in the data directory.
@@ -64,8 +64,12 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Res
         disk.remove(RESERVE_NAME)?;
     }
     let size = size(disk);
-    let unclaimed = disk.free_bytes()?.saturating_sub(claimed_bytes.saturating_add(LEFT_BYTES));
-    let bytes = bytes.min(size.saturating_add(unclaimed));
+    let left = claimed_bytes.saturating_add(LEFT_BYTES);
+    let possible = || disk.free_bytes().map(|free| size.saturating_add(free.saturating_sub(left)));
+    if possible()? < bytes {
+        remove_cuts(disk);
+    }
+    let bytes = bytes.min(possible()?);
     if size == bytes {
         return Ok(());
     }
@@ -73,6 +77,14 @@ pub(crate) fn resize(disk: &dyn Disk, bytes: u64, claimed_bytes: u64) -> io::Res
     match disk.open(RESERVE_NAME) {
         Ok(file) if size < bytes => file.reserve(bytes),
         opened => opened.and_then(|file| file.truncate(bytes)).or_else(|_| create()),
+    }
+}
+
+fn remove_cuts(disk: &dyn Disk) {
+    for name in disk.list().iter().flatten().filter(|name| name.starts_with(CUT_PREFIX)) {
+        if disk.remove(name).is_ok() {
+            log::warn!("deleted {}, because the disk is nearly full", disk.path(name).display());
+        }
     }
 }
 

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
+use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk, is_reserved_inode};
+use rustix::fs::{Mode, OFlags};
 
 use crate::support::disk::{self, SmallDisk};
 use crate::support::process::output_of;
-use crate::support::{is_allowed, tool, try_tool, until};
+use crate::support::{is_allowed, skipped, tool, try_tool, until};
 
 /// A further mount, until it is dropped.
 struct Mount(tempfile::TempDir);
@@ -78,6 +79,23 @@ fn the_cache_id_changes_with_a_remount_or_a_copy_but_not_with_a_further_mount() 
 }
 
 #[test]
+fn neither_a_replaced_file_nor_a_cut_keeps_a_reserved_inode() {
+    let Some(disk) = disk::is_allowed().then(|| SmallDisk::with_inodes(8, 64)) else { return };
+    let data = FileDisk::open(&disk.path().join("data"), false).unwrap();
+    data.write_file("file", b"old").unwrap();
+    data.reserve_inodes();
+    let _files = disk.use_up_inodes();
+    // The old inode cannot be allocated again, as if another program had been faster.
+    let _old = rustix::fs::open(data.path("file"), OFlags::PATH, Mode::empty()).unwrap();
+    data.replace_file("file.tmp", "file", b"new").unwrap();
+    assert_eq!(*data.read("file").unwrap(), *b"new");
+    _ = data.write_file("cut-1", b"bytes");
+    let mut names = data.list().unwrap();
+    assert_eq!(names.extract_if(.., |it| is_reserved_inode(it)).count(), 16);
+    assert_eq!(names.len(), 2, "{names:?}");
+}
+
+#[test]
 fn the_packaged_service_can_read_the_boot_id() {
     let unit = include_str!("../../docs/packaging/kvorum.service");
     assert!(!unit.lines().any(|line| line.starts_with("ProcSubset")));
@@ -85,6 +103,16 @@ fn the_packaged_service_can_read_the_boot_id() {
 
 mod programs {
     use super::*;
+
+    /// The mount outlives a power failure of the machine that has the files.
+    #[test]
+    fn fuse_has_no_cache_id() {
+        let Some(disk) = disk::is_allowed().then(|| SmallDisk::new(8)) else { return };
+        match Mount::new(&["-t", "fuse.bindfs", text(&disk.path())]) {
+            Ok(fuse) => assert_eq!(FileDisk::open_read_only(fuse.0.path()).cache_id(), None),
+            Err(reason) => skipped("FUSE", &reason),
+        }
+    }
 
     #[test]
     fn xfs_and_btrfs_have_such_a_cache_id_too() {

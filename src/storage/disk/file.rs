@@ -259,15 +259,21 @@ impl Disk for FileDisk {
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.direct_io()?;
-        let file = self.inodes.create(&self.directory, &self.path(name))?;
+        let file = self.inodes.create(&self.directory, name)?;
         file.write_all_at(bytes, 0)?;
         file.sync_all()
+    }
+
+    fn replace_file(&self, temporary: &str, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.write_file(temporary, bytes)?;
+        self.inodes.replace(&self.directory, &self.path(temporary), &self.path(name))?;
+        self.sync_dir()
     }
 
     fn create_zeroed(&self, name: &str, bytes: u64) -> io::Result<Box<dyn DiskFile>> {
         let direct_io = self.direct_io()?;
         let path = self.path(name);
-        let file = self.inodes.create(&self.directory, &path)?;
+        let file = self.inodes.create(&self.directory, name)?;
         if bytes > 0 {
             disable_copy_on_write(&file);
         }

@@ -1,6 +1,7 @@
 //! Reserves inodes as empty files, because a node needs new files in order to delete data.
 //!
-//! An inode enters and leaves the reserve by a rename, so that no other program can take it.
+//! An inode enters and leaves the reserve by a rename, so that no other program can take it. That
+//! needs a local file system, and a file without a reader or another name.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,11 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 use super::fallbacks::sync_directory;
 use super::file::options;
 use super::kinds::is_local;
 use super::shrink::{has_lease, take_lease};
-use super::{INODE_PREFIX, is_out_of_space};
+use super::{CUT_PREFIX, INODE_PREFIX, is_out_of_space};
 
 const COUNT: usize = 16;
 
@@ -43,9 +46,10 @@ impl Inodes {
     }
 
     /// Creates or truncates a file, with a reserved inode if the file system has no other.
-    pub fn create(&self, directory: &Path, path: &Path) -> io::Result<File> {
+    pub fn create(&self, directory: &Path, name: &str) -> io::Result<File> {
+        let (path, is_needed) = (&directory.join(name), !name.starts_with(CUT_PREFIX));
         match open_empty(path) {
-            Err(error) if is_out_of_space(&error) && !path.exists() => {
+            Err(error) if is_out_of_space(&error) && is_needed && !path.exists() => {
                 let _lock = self.lock();
                 slots(directory).find(|slot| fs::rename(slot, path).is_ok()).ok_or(error)?;
                 self.is_short.store(true, Relaxed);
@@ -64,6 +68,20 @@ impl Inodes {
             fs::remove_file(path)?;
         }
         self.fill(directory);
+        Ok(())
+    }
+
+    /// Replaces a file with a temporary one. An incomplete reserve gets the former inode.
+    pub fn replace(&self, directory: &Path, temporary: &Path, path: &Path) -> io::Result<()> {
+        // A crash may leave the former file under the temporary name, where it is overwritten.
+        let is_wanted = self.is_short() && fs::metadata(path).is_ok_and(|it| it.nlink() == 1);
+        if is_wanted && renameat_with(CWD, temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
+            return self.remove(directory, temporary);
+        }
+        fs::rename(temporary, path)?;
+        if self.is_short() {
+            self.fill(directory);
+        }
         Ok(())
     }
 

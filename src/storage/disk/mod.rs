@@ -42,6 +42,10 @@ pub const BLOCK_BYTES: usize = 4096;
 /// See [`Disk::preserve`].
 pub const PRESERVED_NAME: &str = "before-repair";
 
+/// The start of the name of a file with bytes that recovery has cut from the log. Such a file gets
+/// neither reserved space nor a reserved inode, because the node does not need it.
+pub(crate) const CUT_PREFIX: &str = "cut-";
+
 /// The start of the name of a file of [`Disk::reserve_inodes`].
 const INODE_PREFIX: &str = ".reserved-inode-";
 

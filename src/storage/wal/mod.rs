@@ -55,7 +55,6 @@ pub use repair::{Repair, diagnose, last_entry};
 pub(crate) use salvage::agrees_with;
 pub use salvage::{Remainder, Salvaged, continues_from, owner, read_committed, salvage};
 pub use state::{Discontinuity, LogState};
-pub(crate) use tail::CUT_PREFIX;
 pub use writer::{SyncJob, Writer};
 
 use kvorum_protocol::ClusterId;

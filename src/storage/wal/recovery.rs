@@ -320,7 +320,7 @@ fn resume(
     let header = last.header.clone();
     let (sequence, segment_bytes) = (header.sequence, header.segment_bytes);
     let name = segment_name(sequence);
-    let cut = torn_tail(&*disk, &last);
+    let (cut, has_only_zeros) = (torn_tail(&*disk, &last), last.torn.leave_only_zeros());
     let found = last.contents.len() as u64;
     let is_possible = segment_bytes.is_multiple_of(BLOCK_BYTES as u64)
         && segment_bytes <= config.segment_bytes(u64::MAX);
@@ -355,7 +355,7 @@ fn resume(
     let active = Active {
         file: file.into(),
         header,
-        has_only_zeros: false,
+        has_only_zeros,
         sequence,
         bytes: segment_bytes,
         offset: end as u64,
@@ -456,7 +456,7 @@ fn take_spares(
         sequence: *sequence,
         bytes: *bytes,
         filled: *bytes,
-        has_only_zeros: false,
+        has_only_zeros: abandoned.leave_only_zeros(),
         file,
     }))
 }

@@ -308,9 +308,7 @@ impl<'v> SegmentScan<'v> {
     pub fn remains(&self) -> Remains {
         let SegmentHeader { identity, sequence, .. } = self.header;
         let mut remains = Remains::find(self.segment, self.offset, identity.incarnation, sequence);
-        if self.is_over_zeros {
-            remains.add_data_at(self.segment, self.offset);
-        }
+        remains.add_data_at(self.segment, self.offset, self.is_over_zeros);
         remains
     }
 

@@ -15,13 +15,10 @@ use super::layout::{
 use super::reader::io_error;
 use super::record::STATE_BYTES;
 use super::scan::Stop;
-use crate::disk::{BLOCK_BYTES, Disk, is_out_of_space};
-use crate::reserve;
+use crate::disk::{BLOCK_BYTES, CUT_PREFIX, Disk, is_out_of_space};
+use crate::reserve::LEFT_BYTES;
 
-/// The start of the name of a file with bytes that recovery has cut.
-pub const CUT_PREFIX: &str = "cut-";
-
-/// The number of those files that are kept. Each power failure may add one.
+/// The number of files with cut bytes that are kept. Each power failure may add one.
 const CUT_FILES_MAX: usize = 16;
 
 const SECTOR_BYTES: usize = 512;
@@ -36,6 +33,8 @@ pub struct Remains {
     pub blocks: Vec<usize>,
     /// Whether a block starts with a damaged header.
     pub has_damaged_header: bool,
+    /// The last block that is neither zero nor one of `blocks`.
+    last_other: Option<usize>,
 }
 
 impl Remains {
@@ -57,17 +56,39 @@ impl Remains {
             remains.has_damaged_header |= is_damaged;
             if remains.headers.len() > count || is_damaged {
                 remains.blocks.push(block);
+            } else {
+                remains.last_other = Some(block);
             }
         }
         remains
     }
 
-    /// Adds the data at `start`, where the segment is known to have had only zeros.
-    pub fn add_data_at(&mut self, segment: &[u8], start: usize) {
-        let written = blocks(segment, start).take_while(|(_, bytes)| !is_zero(bytes));
-        self.blocks.extend(written.map(|(block, _)| block));
+    /// Adds the data at `start` if the segment is known to have had only zeros there, or if it
+    /// looks like a group that has lost its headers.
+    pub fn add_data_at(&mut self, segment: &[u8], start: usize, is_over_zeros: bool) {
+        let written = blocks(segment, start).take_while(|(block, bytes)| {
+            !is_zero(bytes) && (is_over_zeros || *block == start && self.is_headless(start, bytes))
+        });
+        let written = Vec::from_iter(written.map(|(block, _)| block));
+        self.last_other.take_if(|block| written.contains(block));
+        self.blocks.extend(written);
         self.blocks.sort_unstable();
         self.blocks.dedup();
+    }
+
+    /// Returns whether a block ends a group, but has no record header. In the earlier contents of a
+    /// recycled segment, such a block nearly always has the header of a state record.
+    fn is_headless(&self, block: usize, bytes: &[u8]) -> bool {
+        // A longer group keeps the header of its state record if it loses a sector.
+        let is_short = bytes.get(2 * SECTOR_BYTES..).is_some_and(is_zero);
+        let mut offsets = (0..bytes.len()).step_by(RECORD_ALIGNMENT);
+        (is_short || self.last_other == Some(block))
+            && offsets.all(|at| RecordHeader::decode(&bytes[at..]).is_err())
+    }
+
+    /// Returns whether the rest of the segment has only zeros once `blocks` are wiped.
+    pub fn leave_only_zeros(&self) -> bool {
+        self.last_other.is_none()
     }
 
     /// Returns the end of the last block or record. It may lie beyond a truncated file.
@@ -145,7 +166,6 @@ pub fn keep(
     let copy = match write_copy(disk, &name, bytes) {
         Ok(()) => format!("are kept in {}", disk.path(&name).display()),
         Err(error) if is_out_of_space(&error) => {
-            _ = disk.remove(&name);
             format!("could not be kept: {error}")
         }
         Err(source) => return Err(io_error(disk, "write", &name, source)),
@@ -164,7 +184,9 @@ fn write_copy(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
     older.retain(|it| it.starts_with(CUT_PREFIX) && it != name);
     older.sort_unstable();
     older.iter().rev().skip(CUT_FILES_MAX - 1).try_for_each(|it| disk.remove(it))?;
-    let _pending = reserve::make_space(disk, bytes.len() as u64 + reserve::LEFT_BYTES, 0);
-    disk.write_file(name, bytes)?;
+    if disk.free_bytes().is_ok_and(|free| free < bytes.len() as u64 + LEFT_BYTES) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    disk.write_file(name, bytes).inspect_err(|_| _ = disk.remove(name))?;
     disk.sync_dir()
 }

@@ -1,25 +1,30 @@
 //! Damage to the end of a log that has no mark: its last group and its last segments.
 
-use kvorum::disk::{BLOCK_BYTES, Disk};
+use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+use kvorum::storage::{RESERVE_NAME, SnapshotJob, SnapshotWork};
 use kvorum::wal::{self, WalError, segment_name};
 use kvorum_protocol::LogIndex;
 
 use crate::support::is_exhaustive;
 use crate::support::log_workload::{Journal, Running, config};
-use crate::support::memory_disk::{Loss, MemoryDisk};
+use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 
 /// The offset of the last group of [`short_log`].
 const LAST: usize = 3 * BLOCK_BYTES;
 
-/// Returns a log whose last group has a vote and a batch. After a restart, the writer does not know
-/// what that group overwrites, as in a recycled segment.
-fn short_log(value_bytes: usize, restarts: bool) -> (MemoryDisk, Journal) {
+/// Returns a log whose last group has a vote and a batch. If the segment has old data, recovery
+/// cannot know what that group has overwritten.
+fn short_log(value_bytes: usize, has_old_data: bool) -> (MemoryDisk, Journal) {
     let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
-    let mut log = Running::open(&disk, &mut journal).unwrap();
+    let config = wal::WalConfig { segment_bytes_min: 32 << 10, ..config() };
+    let mut log = Running::open_with(&disk, &mut journal, config).unwrap();
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
     log.writer.mark().unwrap();
-    if restarts {
+    if has_old_data {
+        let mut bytes = disk.contents(&segment_name(1));
+        *bytes.last_mut().unwrap() = 1;
+        disk.tamper(&segment_name(1), bytes);
         log = Running::open(&disk, &mut journal).unwrap();
     }
     log.vote(&mut journal);
@@ -46,7 +51,8 @@ fn diagnose(disk: &MemoryDisk) -> Result<Option<wal::Repair>, WalError> {
 
 /// Returns the offsets of the first and after the last nonzero byte of the last group.
 fn last_group(disk: &MemoryDisk) -> std::ops::Range<usize> {
-    LAST..disk.contents(&segment_name(1)).iter().rposition(|byte| *byte != 0).unwrap() + 1
+    let bytes = disk.contents(&segment_name(1));
+    LAST..bytes[..LAST + BLOCK_BYTES].iter().rposition(|byte| *byte != 0).unwrap() + 1
 }
 
 fn kept(disk: &MemoryDisk) -> Vec<Vec<u8>> {
@@ -56,8 +62,8 @@ fn kept(disk: &MemoryDisk) -> Vec<Vec<u8>> {
 
 #[test]
 fn any_damaged_byte_of_the_last_group_is_refused_and_can_be_repaired() {
-    for (value_bytes, restarts, step) in [(20, true, 1), (500, true, 3), (2500, false, 13)] {
-        let (disk, journal) = short_log(value_bytes, restarts);
+    for (value_bytes, has_old_data, step) in [(20, true, 1), (500, true, 3), (2500, false, 13)] {
+        let (disk, journal) = short_log(value_bytes, has_old_data);
         let summed = journal.summed();
         for at in last_group(&disk).step_by(if is_exhaustive() { 1 } else { step }) {
             let damaged = changed(&disk, 1, |bytes| bytes[at] ^= 1 << (at % 8));
@@ -95,6 +101,118 @@ fn a_group_that_may_be_torn_is_kept_in_a_file() {
                 break;
             }
         }
+    }
+}
+
+/// Returns the segment and the offset of the group that `write` appends.
+fn place_of(disk: &MemoryDisk, write: impl FnOnce()) -> (u64, usize) {
+    let before = disk.after_power_cut(Loss::Nothing, 0);
+    write();
+    let names = before.list().unwrap();
+    let segments = (1..100).rev().filter(|it| names.contains(&segment_name(*it)));
+    let mut places = segments.filter_map(|sequence| {
+        let [old, new] = [&before, disk].map(|it| it.contents(&segment_name(sequence)));
+        let at = (BLOCK_BYTES..old.len()).find(|at| old[*at] != new[*at])?;
+        Some((sequence, at - at % BLOCK_BYTES))
+    });
+    places.next().unwrap()
+}
+
+#[test]
+fn a_group_without_an_intact_header_is_kept_in_any_segment() {
+    for restarts in [false, true] {
+        let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+        let mut log = Running::open(&disk, &mut journal).unwrap();
+        log.vote(&mut journal);
+        log.sync(&mut journal).unwrap();
+        let mut overwrites = 0;
+        for round in 0..80 {
+            if restarts {
+                log = Running::open(&disk, &mut journal).unwrap();
+                assert!(log.recovered.cut.is_none());
+            }
+            log.writer.set_commit(journal.commit);
+            journal.released = journal.summed().ends.last().unwrap().index;
+            log.writer.release(journal.released);
+            (0..3).for_each(|_| _ = log.maintain().unwrap());
+            let config = wal::WalConfig { snapshot_index: journal.released, ..config() };
+            let open = |it: &MemoryDisk| wal::open(it.handle(), config.clone(), &mut ()).unwrap().1;
+            let before = disk.after_power_cut(Loss::Nothing, 0);
+            let is_small = round % 3 > 0;
+            log.batch(&mut journal, if is_small { 4 * round } else { 6000 });
+            let (sequence, at) = place_of(&disk, || _ = log.sync(&mut journal).unwrap());
+            assert!(open(&disk.after_power_cut(Loss::All, 0)).cut.is_none(), "round {round}");
+            if is_small {
+                overwrites += usize::from(before.contents(&segment_name(sequence))[at] != 0);
+                let garbled = changed(&disk, sequence, |bytes| bytes[at..at + 512].fill(0xee));
+                assert!(open(&garbled).cut.is_some(), "segment {sequence}, offset {at}");
+                assert!(kept(&garbled)[0].starts_with(&[0xee; 512]));
+            }
+        }
+        assert!(restarts || overwrites > 0, "no segment was recycled");
+    }
+}
+
+#[test]
+fn a_restart_does_not_hide_damage() {
+    // The first group is in the active segment, and the second one in the former spare.
+    for value_bytes in [2500, 6000] {
+        let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+        let mut log = Running::open(&disk, &mut journal).unwrap();
+        log.vote(&mut journal);
+        log.sync(&mut journal).unwrap();
+        log.maintain().unwrap();
+        let mut log = Running::open(&disk, &mut journal).unwrap();
+        log.batch(&mut journal, value_bytes);
+        let (sequence, at) = place_of(&disk, || _ = log.sync(&mut journal).unwrap());
+        let flipped = changed(&disk, sequence, |bytes| bytes[at + 1000] ^= 1);
+        std::assert_matches!(open(&flipped), Err(WalError::Corrupt { .. }));
+    }
+}
+
+#[test]
+fn a_power_failure_during_the_retry_of_a_refused_write_is_no_damage() {
+    let staged = |value_bytes| {
+        let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
+        let mut log = Running::open(&disk, &mut journal).unwrap();
+        log.vote(&mut journal);
+        log.sync(&mut journal).unwrap();
+        log.batch(&mut journal, value_bytes);
+        (disk, journal, log)
+    };
+    for value_bytes in (300..900).step_by(40) {
+        let (twin, _, mut log) = staged(value_bytes);
+        let (_, at) = place_of(&twin, || _ = log.writer.write().unwrap());
+        let mut attempt = AlignedBuffer::new();
+        attempt.extend_from_slice(&twin.contents(&segment_name(1))[at..][..BLOCK_BYTES]);
+        let (disk, mut journal, mut log) = staged(value_bytes);
+        // Any part of a refused write may reach the disk.
+        disk.open(&segment_name(1)).unwrap().write_at(at as u64, attempt.as_slice()).unwrap();
+        disk.fail_next(Operation::Write, 0, Failure::Full);
+        std::assert_matches!(log.writer.write(), Err(WalError::NoSpace { .. }));
+        log.batch(&mut journal, 700);
+        log.writer.write().unwrap();
+        for seed in 0..64 {
+            Running::open(&disk.after_power_cut(Loss::Torn, seed), &mut journal.clone()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_reserve_has_priority_over_cuts() {
+    let disk = changed(&short_log(2500, false).0, 1, |bytes| bytes[LAST..][..512].fill(0));
+    let (full, used) = (disk.after_power_cut(Loss::All, 0), disk.contents(&segment_name(1)).len());
+    full.tamper(RESERVE_NAME, vec![0; 1 << 20]);
+    full.set_space(Some(used + (1 << 20) + 1000));
+    assert!(open(&full).unwrap().cut.is_some() && kept(&full).is_empty());
+    assert_eq!(full.contents(RESERVE_NAME).len(), 1 << 20);
+
+    disk.tamper("cut-large", vec![1; 1 << 20]);
+    disk.set_space(Some(2 << 20));
+    let mut work = SnapshotWork::new(disk.handle(), config().identity.cluster, Default::default());
+    for (bytes, cuts) in [(1 << 19, 1), (1 << 20, 0)] {
+        work.handle(SnapshotJob::Reserve(bytes), &mut |_| {});
+        assert_eq!((disk.contents(RESERVE_NAME).len() as u64, kept(&disk).len()), (bytes, cuts));
     }
 }
 

@@ -81,6 +81,9 @@ pub struct Writer {
     stopped: bool,
     /// The disk had no space for the last write.
     refused: Option<Refused>,
+    /// The record count and the `synced` offset of a refused group. Its retry has the same bytes,
+    /// because a mix of the sectors of two different attempts would look like damage.
+    retry: Option<(usize, u64)>,
     idle: Option<Idle>,
     /// When the active segment was last confirmed to exist at its path.
     checked_at: Option<Instant>,
@@ -165,6 +168,7 @@ impl Writer {
             marked: true,
             stopped: false,
             refused: None,
+            retry: None,
             idle: None,
             checked_at: None,
         }
@@ -446,6 +450,7 @@ impl Writer {
 
     /// Fills in the headers of the first `count` staged records and writes them as a group.
     fn write_group(&mut self, count: usize, is_for_sync: bool) -> Result<(), WalError> {
+        let (count, header_synced) = self.retry.take().unwrap_or((count, self.active.synced));
         let end = self.staged[count - 1].end;
         // The rest goes to the next segment, and must start at an aligned address again.
         let rest = self.buffer.as_slice()[end..].to_vec();
@@ -465,7 +470,7 @@ impl Writer {
                 incarnation: self.identity.incarnation,
                 segment: self.active.sequence,
                 lsn: record.lsn,
-                synced: self.active.synced,
+                synced: header_synced,
                 commit: record.commit,
             };
             let (bytes, crc) = header.encode();
@@ -491,8 +496,9 @@ impl Writer {
             if !is_out_of_space(&source) {
                 return Err(self.stop("write", source));
             }
-            self.active.has_only_zeros = false;
-            // Keep the records staged, but drop the closing state record, since the group may grow.
+            // A refused mark is dropped. It lies within one sector, so it is intact or overwritten.
+            self.retry = (!is_mark).then_some((staged_count, header_synced));
+            // Keep the records staged, except for the closing state record.
             self.staged.drain(staged_count..count);
             self.buffer.truncate(end);
             self.buffer.extend_from_slice(&rest);
