@@ -134,13 +134,13 @@ fn a_group_without_an_intact_header_is_kept_in_any_segment() {
             log.writer.set_commit(journal.commit);
             journal.released = journal.summed().ends.last().unwrap().index;
             log.writer.release(journal.released);
-            (0..3).for_each(|_| _ = log.maintain().unwrap());
+            (0..3).for_each(|_| log.maintain().unwrap());
             let config = wal::WalConfig { snapshot_index: journal.released, ..config() };
             let open = |it: &MemoryDisk| wal::open(it.handle(), config.clone(), &mut ()).unwrap().1;
             let before = disk.after_power_cut(Loss::Nothing, 0);
             let is_small = round % 3 > 0;
             log.batch(&mut journal, if is_small { 4 * round } else { 6000 });
-            let (sequence, at) = place_of(&disk, || _ = log.sync(&mut journal).unwrap());
+            let (sequence, at) = place_of(&disk, || log.sync(&mut journal).unwrap());
             assert!(open(&disk.after_power_cut(Loss::All, 0)).cut.is_none(), "round {round}");
             if is_small {
                 overwrites += usize::from(before.contents(&segment_name(sequence))[at] != 0);
@@ -155,16 +155,20 @@ fn a_group_without_an_intact_header_is_kept_in_any_segment() {
 
 #[test]
 fn a_restart_does_not_hide_damage() {
-    // The first group is in the active segment, and the second one in the former spare.
-    for value_bytes in [2500, 6000] {
+    // The active segment, and the spare.
+    for sequence in [1, 2] {
         let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
         let mut log = Running::open(&disk, &mut journal).unwrap();
         log.vote(&mut journal);
         log.sync(&mut journal).unwrap();
         log.maintain().unwrap();
+        assert!(disk.list().unwrap().contains(&segment_name(2)));
         let mut log = Running::open(&disk, &mut journal).unwrap();
-        log.batch(&mut journal, value_bytes);
-        let (sequence, at) = place_of(&disk, || _ = log.sync(&mut journal).unwrap());
+        let mut places = (0..10).map(|_| {
+            log.batch(&mut journal, 2500);
+            place_of(&disk, || log.sync(&mut journal).unwrap())
+        });
+        let (_, at) = places.find(|it| it.0 == sequence).unwrap();
         let flipped = changed(&disk, sequence, |bytes| bytes[at + 1000] ^= 1);
         std::assert_matches!(open(&flipped), Err(WalError::Corrupt { .. }));
     }
