@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use kvorum_bucket::Address;
 use kvorum_machine::directory::members;
 use kvorum_protocol::LogTimeMs;
-use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
+use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Range, Rfc3339, is_archive};
 use kvorum_storage::wal::{Summary, Tail, WalError, dump, outline, print_batch, verify};
 use serde_json::{Value, json};
 
@@ -187,6 +187,22 @@ fn verify_archive(directory: &Path, json: &JsonFlag) -> Result<(), Error> {
         let message =
             "no point can be restored, because the log has no snapshot; see `kvorum status`";
         return Err(Error::Command(format!("{}: {message}", directory.display()).into()));
+    }
+    let is_restorable = |end: &Range| {
+        let covers = |it: &&Range| it.cluster == end.cluster && it.end().0 >= end.end().0;
+        catalog.ranges.iter().filter(covers).any(|it| it.coverage().is_some())
+    };
+    let after_gap = |it: &&Range| catalog.ranges.iter().any(|earlier| it.succeeds(earlier));
+    if let Some(range) = catalog.ranges.iter().filter(after_gap).find(|it| !is_restorable(it)) {
+        return Err(Error::Command(
+            format!(
+                "{}: the writes up to version {} follow a gap and have no snapshot; let a running \
+                 store repair its archive, or use another member's",
+                directory.display(),
+                range.end().0
+            )
+            .into(),
+        ));
     }
     let mut errors = catalog.verify();
     let Some(last) = errors.pop() else { return Ok(()) };

@@ -95,8 +95,12 @@ pub enum WalError {
     },
     /// The end of the log is damaged, so the node's latest vote and acknowledgements are unknown.
     #[error(
-        "{path} is damaged at offset {offset} ({fault}) and cannot be repaired, because the \
-         node's last vote and acknowledged entries are not recorded after that offset; {}",
+        "{path} is {} and cannot be repaired, because the node's last vote and acknowledged \
+         entries are not recorded after that; {}",
+        match (offset, fault) {
+            (0, Fault::NoRecord) => "missing".to_owned(),
+            _ => format!("damaged at offset {offset} ({fault})"),
+        },
         replace()
     )]
     EndLost {

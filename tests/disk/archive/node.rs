@@ -156,6 +156,7 @@ mod slow {
         fs::write(segment(3), last).unwrap();
         fs::remove_file(segment(2)).unwrap();
         check("follow a gap", " keys=1\n");
+        assert!(fails(&["wal", "verify", text(&archive)], 1).contains("follow a gap"));
     }
 
     #[test]
