@@ -655,8 +655,13 @@ fn outdated(condition: Condition) {
     shard(&["add", other.address(1)]);
     restart(&mut ward.cluster, &[["", "old"]]);
     ward.cluster.leader();
-    (0..20).for_each(|_| _ = ask(&mut ward.resp(1), "SET key 1"));
+    for _ in 0..20 {
+        until("it serves", || (ask(&mut ward.resp(1), "SET key 1") == "+OK").then_some(()));
+    }
     assert_eq!(ask(&mut ward.resp(1), "ACL SETUSER ada"), "+OK");
+    // The reply waits for the other group only for a limited time.
+    let users = || ask(&mut Resp::connect(other.address(1)), "ACL USERS");
+    until("the other group has the user", || users().find("ada"));
     let index = ward.cluster.node(1).status_number("applied");
     restart(&mut ward.cluster, &[["", "latest"], ["old", ""]]);
     let files = [1, 2, 3].map(|id| ward.cluster.data(id).join("outdated"));
