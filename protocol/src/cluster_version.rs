@@ -299,6 +299,8 @@ rules! {
         rewinds_log_time,
         /// An entry can advance the etcd revision, after a restore.
         advances_restored_revision,
+        /// The `default` user stores the password of the voters' `--password-file`.
+        stores_password_file,
     }
 }
 
@@ -365,7 +367,8 @@ pub fn features_above(held: u16) -> String {
         (
             RELEASE_0_1_6,
             "the full check of WATCH for a missing key, the expiry of a key that a script stores \
-             with a past time, the leader's time at all members, the return to a corrected clock",
+             with a past time, the leader's time at all members, the return to a corrected clock, \
+             the replicated --password-file",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);

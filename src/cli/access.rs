@@ -20,7 +20,7 @@ use crate::address::UrlSettings;
 const USER: &str = "KVORUM_USER";
 
 /// Holds the password itself.
-const PASSWORD: &str = "KVORUM_PASSWORD";
+pub(super) const PASSWORD: &str = "KVORUM_PASSWORD";
 
 /// The same as `--password-file`, for clients only.
 const CLIENT_PASSWORD_FILE: &str = "KVORUM_CLIENT_PASSWORD_FILE";

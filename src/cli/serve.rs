@@ -1,11 +1,13 @@
 //! `kvorum serve`.
 
+use std::fs;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use kvorum_client::{Cause, Client, Options};
 use kvorum_config::{
     CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, SettingFlags, Settings,
+    default_password_variable,
 };
 use kvorum_machine::directory::check_no_machine;
 use kvorum_machine::serve as machine;
@@ -13,7 +15,7 @@ use kvorum_protocol::MembersLine;
 use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
 
 use crate::Error;
-use crate::access::{PASSWORD_FILE, access_of_node};
+use crate::access::{PASSWORD, PASSWORD_FILE, access_of_node};
 use crate::servers::ClientError;
 
 /// How long a node that joins a cluster waits for one answer.
@@ -46,15 +48,35 @@ fn begin_log(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
+    check_password_variables(flags, config)
+}
+
+/// Reports the variables that are meant for client commands, or may be.
+fn check_password_variables(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
+    let is_set = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty());
+    let source = match &config.password_file {
+        Some(_) => {
+            (flags.base.password_file.is_none() && is_set(PASSWORD_FILE)).then_some(PASSWORD_FILE)
+        }
+        None => default_password_variable().map(|_| PASSWORD),
+    };
     // The pod of a StatefulSet has no environment that is meant for a client.
-    if flags.base.password_file.is_none()
-        && std::env::var_os("KVORUM_STATEFUL_SET").is_none()
-        && std::env::var_os(PASSWORD_FILE).is_some_and(|it| !it.is_empty())
-    {
+    if let Some(name) = source.filter(|_| !is_set("KVORUM_STATEFUL_SET")) {
         log::warn!(
-            "{PASSWORD_FILE} sets the password of the user `default` on this node; if it is meant \
-             for client commands only, use KVORUM_CLIENT_PASSWORD_FILE instead"
+            "{name} sets the password of the user `default`; if it is meant for client commands \
+             only, use KVORUM_CLIENT_PASSWORD_FILE instead"
         );
+    }
+    let is_unused = source.is_none()
+        && is_set(PASSWORD)
+        && config.password_file.is_none()
+        && config.join.is_empty();
+    let mut entries = fs::read_dir(&config.data).into_iter().flatten().flatten();
+    if is_unused && entries.all(|entry| entry.file_name() == "lost+found") {
+        return Err(Error::Refused(format!(
+            "KVORUM_USER and {PASSWORD} create no user, so this new node would have no password; \
+             unset KVORUM_USER to set the password of `default`, or unset both"
+        )));
     }
     Ok(())
 }

@@ -7,9 +7,6 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kvorum_client::Value;
-use kvorum_commands::acl::LOCAL_PASSWORD;
-use kvorum_machine::polling::ask_all;
-use kvorum_machine::shard::store::{addresses, status_of};
 use kvorum_protocol::limits::DATABASES;
 use serde_json::json;
 
@@ -41,9 +38,8 @@ pub(super) enum UserCommand {
     Add(AddFlags),
     /// List the users and their ACL rules
     ///
-    /// A password is shown as `#...`. That includes the servers' --password-file, if every member
-    /// responds and has one. A node with --require-login accepts no password for a `nopass` user.
-    /// --json prints an array of objects with `name` and `rules`.
+    /// A password is shown as `#...`. A node with --require-login accepts no password for a
+    /// `nopass` user. --json prints an array of objects with `name` and `rules`.
     List(ListFlags),
     /// Change a user with the rules of ACL SETUSER, such as +@read ~app:*
     ///
@@ -144,38 +140,13 @@ fn call(flags: &ClientFlags, words: &[&[u8]]) -> Result<Value, Error> {
 fn list(flags: &ListFlags) -> Result<(), Error> {
     let Value::Array(users) = call(&flags.client, &[b"ACL", b"LIST"])? else { return Ok(()) };
     let lines = users.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy);
-    let lines = lines.map(|line| hide_hashes(&for_all_members(&line, &flags.client)));
+    let lines = lines.map(|line| hide_hashes(&line));
     let lines: Vec<String> = lines.collect();
     let users = lines.iter().map(|line| {
         let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
         json!({ "name": name, "rules": rules })
     });
     flags.json.print(lines.join("\n"), &users.collect())
-}
-
-/// Makes a line of `ACL LIST`, which describes one node, true for the cluster: `default` has
-/// `nopass` unless every member overrides that with a password file.
-fn for_all_members(line: &str, flags: &ClientFlags) -> String {
-    let mut words: Vec<&str> = line.split(' ').collect();
-    if let ["user", "default", _, password, ..] = &mut words[..]
-        && (*password == "nopass" || password.strip_prefix('#') == Some(LOCAL_PASSWORD))
-    {
-        *password = if has_password_file(flags).unwrap_or(false) { HIDDEN_HASH } else { "nopass" };
-    }
-    words.join(" ")
-}
-
-/// Whether every member of every group reports that it runs with `--password-file`.
-fn has_password_file(flags: &ClientFlags) -> Result<bool, ClientError> {
-    let client = flags.client()?;
-    let line = client.members()?;
-    let mut servers: Vec<_> = line.members.members().iter().map(|it| it.client.clone()).collect();
-    if let Some(map) = client.shard_map()? {
-        servers.extend(map.groups.iter().flat_map(addresses));
-    }
-    let client = flags.client_of_any()?;
-    let statuses = ask_all(servers, |server| status_of(&client, server));
-    Ok(statuses.into_iter().all(|(_, status)| status.is_ok_and(|it| it.has_password)))
 }
 
 /// Hides the password hashes in a line of `ACL LIST`.

@@ -391,10 +391,11 @@ pub struct ServeFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub require_login: Option<String>,
 
-    /// File with the password of the `default` user on this node, like Redis's `requirepass`
+    /// File with the password of the `default` user, like Redis's `requirepass`
     ///
-    /// The password is not replicated, so give the file to every node. It overrides the rule
-    /// `nopass`, in whose place ACL LIST shows a hash of zeros.
+    /// Without it, KVORUM_PASSWORD has the password, unless KVORUM_USER names another user. The
+    /// cluster stores the password once most voters have it. Without --cluster-secret-file or
+    /// required peer TLS, it also authenticates the peers.
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     pub password_file: Option<String>,
 

@@ -35,7 +35,7 @@ pub use kvorum_storage::Fsync;
 pub use machine::MachineSettings;
 pub use raw::{REBUILD_VARIABLE, RawConfig};
 pub use relaxed::Relaxed;
-pub use secret_file::SecretFile;
+pub use secret_file::{SecretFile, default_password_variable};
 #[doc(hidden)]
 pub use settings::READ_LEASE_MAX;
 pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};

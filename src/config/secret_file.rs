@@ -1,8 +1,7 @@
 //! The contents of a password or secret file, as the server and the client commands read them.
 //!
 //! The password is the first line, in whichever form an editor has saved it. Releases up to 0.1.4
-//! took the whole file on the server, and the unchanged first line in the client commands.
-//! Applications, stored users and older nodes may have those passwords, so they remain valid.
+//! took the unchanged first line in the client commands, and stored users may have that password.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -51,21 +50,18 @@ impl SecretFile {
         Some(lines.map(str::to_owned).collect())
     }
 
-    /// Returns the passwords that a server accepts: all bytes, and the first line if only comments
-    /// follow it. The first line of a longer password is too easy to guess.
+    /// Returns the password of a server: the first line if only comments follow it, and otherwise
+    /// all bytes. The first line of a longer password is too easy to guess.
     #[must_use]
-    pub fn accepted_passwords(&self) -> Vec<Vec<u8>> {
-        let mut passwords = vec![self.bytes().to_vec()];
+    pub fn password(&self) -> Option<Vec<u8>> {
         match self.lines().as_deref() {
-            Some([]) => passwords.clear(),
-            Some([first]) => passwords.push(first.clone().into_bytes()),
+            Some([]) => None,
+            Some([first]) => Some(first.clone().into_bytes()),
             Some([first, rest @ ..]) if !is_comment(first) && rest.iter().all(is_comment) => {
-                passwords.push(first.clone().into_bytes());
+                Some(first.clone().into_bytes())
             }
-            _ => {}
+            _ => Some(self.bytes().to_vec()),
         }
-        passwords.dedup();
-        passwords
     }
 
     /// Returns the passwords that a client tries if a server rejects the first of
@@ -80,6 +76,16 @@ impl SecretFile {
         passwords.dedup();
         passwords
     }
+}
+
+/// Returns `KVORUM_PASSWORD`, unless `KVORUM_USER` makes it the password of another user than
+/// `default`.
+#[must_use]
+pub fn default_password_variable() -> Option<String> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let is_of_default = variable("KVORUM_USER").is_none_or(|user| user == "default");
+    let password = variable("KVORUM_PASSWORD").filter(|_| is_of_default)?;
+    Some(password.to_string_lossy().trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn is_comment(line: impl AsRef<str>) -> bool {
@@ -99,7 +105,7 @@ mod tests {
         for password in ["two words", "#hash"] {
             for end in ["", "\n", "\r\n", "\n\n"] {
                 let file = file(format!("{password}{end}"));
-                assert_eq!(file.accepted_passwords(), [password.as_bytes()]);
+                assert_eq!(file.password().unwrap(), password.as_bytes());
                 assert!(file.fallback_passwords().is_empty() && !file.has_hidden_bytes());
             }
         }
@@ -108,9 +114,9 @@ mod tests {
     #[test]
     fn a_part_of_a_longer_password_is_not_accepted() {
         for bytes in [&b"first\nsecond"[..], b"# comment\nsecret", b"# a\n# b", b"a\n#\xff"] {
-            assert_eq!(file(bytes).accepted_passwords(), [bytes]);
+            assert_eq!(file(bytes).password().unwrap(), bytes);
         }
-        assert!(file("\u{feff} \r\n").accepted_passwords().is_empty());
+        assert!(file("\u{feff} \r\n").password().is_none());
     }
 
     #[test]

@@ -16,15 +16,12 @@ pub struct Profile {
     pub user: User,
     /// Whether this node accepts any password for the user.
     pub is_open: bool,
-    /// The hash of `--password-file`, which applies to `default`.
-    pub node_password: Option<Box<str>>,
 }
 
 impl Profile {
     /// Whether the user is enabled and must present a password.
     pub fn is_protected(&self) -> bool {
-        let has_password = self.user.passwords().len() > 0 || self.node_password.is_some();
-        self.user.is_on() && has_password && !self.is_open
+        self.user.is_on() && self.user.passwords().len() > 0 && !self.is_open
     }
 }
 

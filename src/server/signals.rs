@@ -48,7 +48,7 @@ pub enum Control {
     /// The cluster secret for new peer connections.
     UseSecret(Secret),
     /// The accepted forms of the new password of the `default` user.
-    UsePassword(Vec<Vec<u8>>),
+    UsePassword(crate::auth::OwnPassword),
     /// The new password of the machines.
     UseMachinePassword(String),
     /// The certificates and CAs for new TLS connections.

@@ -80,8 +80,6 @@ pub struct State {
     pub read_args: Cell<Args>,
     /// The script interpreter.
     pub scripts: Scripts,
-    /// Whether this node has its own password for `default`. Only reads can observe it.
-    pub has_local_password: bool,
     /// State of the random number generator for reads such as `RANDOMKEY`.
     random: Cell<u64>,
     /// The injected bug, if any.
@@ -122,7 +120,6 @@ impl State {
             args: Args::new(),
             read_args: Cell::default(),
             scripts: Scripts::default(),
-            has_local_password: false,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
@@ -305,9 +302,6 @@ impl State {
         // No other member repeats a read, so its scripts need not wait for the cluster version.
         self.scripts.begin(cluster_version::NEWEST);
         let random = Some(&self.random);
-        let mut view =
-            KeyspaceReader::new(&self.store, &self.metadata, &self.scripts, database, time, random);
-        view.has_local_password = self.has_local_password;
-        view
+        KeyspaceReader::new(&self.store, &self.metadata, &self.scripts, database, time, random)
     }
 }

@@ -103,21 +103,34 @@ fn commands_take_the_password_from_a_file_a_variable_or_a_terminal() {
 }
 
 #[test]
-fn only_the_shared_variable_sets_the_password_of_a_server_and_that_is_logged() {
+fn only_the_shared_variables_set_the_password_of_a_server_and_that_is_logged() {
     let (directory, file) = password_file();
-    for (variable, is_set) in
-        [("KVORUM_PASSWORD_FILE", true), ("KVORUM_CLIENT_PASSWORD_FILE", false)]
-    {
+    for (variable, is_set) in [
+        ("KVORUM_CLIENT_PASSWORD_FILE", false),
+        ("KVORUM_PASSWORD_FILE", true),
+        ("KVORUM_PASSWORD", true),
+    ] {
         let mut serve = kvorum();
-        serve.current_dir(&directory).args(["--listen", "127.0.0.1:0"]).env(variable, &file);
+        serve.current_dir(&directory).args(["--listen", "127.0.0.1:0", "--data", variable]);
+        serve.env(variable, &file);
         let mut child = Process::start(&mut serve);
         let ready = child.line();
         let reply = Text::connect(ready.trim_end().rsplit('=').next().unwrap()).ask("GET k");
         child.signal(Signal::TERM);
         let log = String::from_utf8(child.output().stderr).unwrap();
         assert_eq!(reply.starts_with("ERROR LOGIN_REQUIRED"), is_set, "{reply}");
-        assert_eq!(log.contains("KVORUM_PASSWORD_FILE sets the password"), is_set, "{log}");
+        assert_eq!(log.contains(&format!("{variable} sets the password")), is_set, "{log}");
     }
+}
+
+#[test]
+fn a_new_node_refuses_the_variables_of_a_user_that_it_would_not_have() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut serve = kvorum();
+    serve.current_dir(&directory).args(["--listen", "127.0.0.1:0"]);
+    let output = serve.env("KVORUM_USER", "admin").env("KVORUM_PASSWORD", PASSWORD).run();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("create no user"), "{output:?}");
 }
 
 #[test]
@@ -126,18 +139,7 @@ fn a_default_user_with_a_password_file_is_not_listed_as_nopass() {
     for (flags, password) in [(&["--password-file", &file][..], "#..."), (&[], "nopass")] {
         let server = Server::start(flags);
         let output = kvorum().args(["user", "list", "-u", server.address()]).args(flags).run();
-        let expected = format!("default on {password} ~* &* +@all\n");
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+        let expected = format!("default on {password} ~* &* +@all");
+        assert!(output.stdout.starts_with(expected.as_bytes()), "{output:?}");
     }
-}
-
-#[test]
-fn nopass_is_listed_while_a_member_may_have_no_password_file() {
-    let (_directory, file) = password_file();
-    let flags = ["--password-file", &file];
-    let mut cluster = Cluster::prepare(3, 0, &flags);
-    (1..=2).for_each(|id| cluster.start_node_with(id, &["--bootstrap-majority"]));
-    let list = || kvorum().args(["user", "list", "-u", cluster.address(1)]).args(flags).run();
-    let output = until("the users are listed", || Some(list()).filter(|it| it.status.success()));
-    assert!(output.stdout.starts_with(b"default on nopass "), "{output:?}");
 }

@@ -34,12 +34,12 @@ fn the_server_the_command_and_an_application_agree_on_a_password() {
 }
 
 #[test]
-fn a_password_that_an_earlier_release_took_from_a_file_stays_valid() {
+fn a_password_that_a_user_of_an_earlier_release_took_from_a_file_stays_valid() {
     let file = private_file("\u{feff}secret \n".as_bytes());
     let flag = ["--password-file", file.path().to_str().unwrap()];
     let server = Server::start(&flag);
     let mut application = Resp::connect(server.address());
-    assert_eq!(application.ask(&["AUTH", "\u{feff}secret"]), ["+OK "]);
+    assert_eq!(application.ask(&["AUTH", "secret"]), ["+OK "]);
     application.ask(&["ACL", "SETUSER", "old", "on", ">\u{feff}secret ", "+@all"]);
     let ping = ["ping", "-u", server.address(), "--user", "old"];
     assert_eq!(output_of(kvorum().args(ping).args(flag)), "PONG");

@@ -25,6 +25,7 @@ mod membership;
 mod messages;
 mod monitoring;
 mod one_server;
+mod password;
 mod peer_port;
 mod peer_tls;
 mod reads;

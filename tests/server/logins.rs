@@ -14,23 +14,41 @@ fn one(resp: &mut Resp, words: &[&str]) -> String {
 }
 
 #[test]
-fn acl_commands_show_neither_nopass_nor_the_hash_of_a_password_file() {
+fn the_password_of_a_file_is_an_ordinary_password_of_the_default_user() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "open sesame").unwrap();
-    let server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
+    fs::write(&file, "leaked").unwrap();
+    let mut server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
+    let accepted = |server: &Server| {
+        let accepts =
+            |it: &&str| one(&mut Resp::connect(server.address()), &["AUTH", it]) == "+OK ";
+        Vec::from_iter(["leaked", "fresh", "next"].into_iter().filter(accepts))
+    };
     let mut resp = Resp::connect(server.address());
-    assert_eq!(one(&mut resp, &["AUTH", "open sesame"]), "+OK ");
-    for command in [&["ACL", "LIST"][..], &["ACL", "GETUSER", "default"]] {
-        let reply = one(&mut resp, command);
-        assert!(!reply.contains("nopass") && reply.contains(&"0".repeat(64)), "{reply}");
+    assert_eq!(one(&mut resp, &["AUTH", "leaked"]), "+OK ");
+    assert_eq!(one(&mut resp, &["ACL", "SETUSER", "default", "resetpass", ">fresh"]), "+OK ");
+    let refusal = one(&mut resp, &["ACL", "SETUSER", "default", "nopass"]);
+    assert!(refusal.contains("restart the nodes without it"), "{refusal}");
+    let listed = one(&mut resp, &["ACL", "LIST"]);
+    assert_eq!(listed.matches("argon2id").count(), 1, "{listed}");
+    server.kill();
+    server.start_again();
+    assert_eq!(accepted(&server), ["fresh"]);
+    fs::write(&file, "next").unwrap();
+    server.kill();
+    server.start_again();
+    assert_eq!(accepted(&server), ["fresh", "next"]);
+}
+
+#[test]
+fn removing_a_password_removes_all_its_hashes() {
+    let server = Server::start(&[]);
+    let mut resp = Resp::connect(server.address());
+    let hash_of_x = "#2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
+    for rules in [&["on", ">x", ">y"][..], &[hash_of_x], &["<x"]] {
+        assert_eq!(one(&mut resp, &[&["ACL", "SETUSER", "app"], rules].concat()), "+OK ");
     }
-    assert_eq!(one(&mut resp, &["ACL", "SETUSER", "app", "on", "nopass"]), "+OK ");
-    assert!(one(&mut resp, &["ACL", "GETUSER", "app"]).contains("nopass"));
-    // The reply of a log entry must be the same on every node.
-    for command in [&["MULTI"][..], &["SET", "k", "v"], &["ACL", "GETUSER", "default"]] {
-        one(&mut resp, command);
-    }
-    assert!(one(&mut resp, &["EXEC"]).contains("nopass"));
+    assert_eq!(one(&mut resp, &["AUTH", "app", "y"]), "+OK ");
+    assert!(one(&mut resp, &["AUTH", "app", "x"]).starts_with("-WRONGPASS"));
 }
 
 mod slow {

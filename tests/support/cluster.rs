@@ -297,6 +297,11 @@ impl Cluster {
         self.nodes[id - 1].server = None;
     }
 
+    /// Waits for a line in a node's log.
+    pub fn wait_for_log(&mut self, id: usize, text: &str) {
+        self.node_mut(id).wait_for_log(text);
+    }
+
     /// Waits until a node exits by itself.
     pub fn wait_for_end(&mut self, id: usize) -> Exit {
         let exit = self.node_mut(id).wait();

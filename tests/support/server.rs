@@ -211,6 +211,11 @@ impl Server {
         &self.data
     }
 
+    /// Waits for a line of the log.
+    pub fn wait_for_log(&mut self, text: &str) {
+        self.process.stderr.wait_for(text);
+    }
+
     pub fn pid(&self) -> u32 {
         self.process.id()
     }

@@ -162,7 +162,7 @@ impl Rejection {
             Reason::Secret,
             format!(
                 "nodes {own} and {theirs} have different cluster secrets; give both the same \
-                 --cluster-secret-file"
+                 --cluster-secret-file, or without one the same --password-file"
             ),
         )
     }
@@ -181,7 +181,7 @@ impl Rejection {
                 Reason::Secret,
                 format!(
                     "node {with} has a cluster secret and node {without} has none; give both the \
-                     same --cluster-secret-file"
+                     same --cluster-secret-file, or without one the same --password-file"
                 ),
             ));
         }

@@ -195,8 +195,8 @@ impl Candidate {
         }
     }
 
-    /// Describes a member that may lack the root's password. `--password-file` is not replicated,
-    /// so such a member would let any client use its slots and change the users of the store.
+    /// Describes a member that may lack the root's password. Until it has the root's users, such a
+    /// member would let any client use its slots and change the users of the store.
     fn unprotected_member(&self) -> Option<String> {
         self.status.group.members.iter().find_map(|member| {
             let id = member.id;

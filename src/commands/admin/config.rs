@@ -90,8 +90,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
 const SLOWER_THAN: &str = "commandlog-execution-slower-than";
 const SLOW_LOG_LENGTH: &str = "commandlog-slow-execution-max-len";
 
-const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`; if the nodes have a \
-                       --password-file, change that on every node instead";
+const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`";
 
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
 fn get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {

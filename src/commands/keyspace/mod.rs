@@ -168,12 +168,6 @@ pub trait Keyspace {
         None
     }
 
-    /// Returns whether this node has its own password for `default` (`--password-file`). The result
-    /// differs between nodes, so it is always false in a log entry.
-    fn has_local_password(&self) -> bool {
-        false
-    }
-
     /// Returns a lease, if it is live.
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
         let _ = id;

@@ -101,7 +101,6 @@ impl Keyspace for Transient<'_> {
         fn any() -> Option<Cow<'_, [u8]>>;
         fn random() -> u64;
         fn usage(key: &[u8]) -> Option<KeyUsage>;
-        fn has_local_password() -> bool;
         fn lease(id: LogIndex) -> Option<Lease<'_>>;
         fn lease_owner(id: LogIndex) -> Option<LeaseOwner<'_>>;
         fn lease_keys(id: LogIndex) -> Vec<(u8, Box<[u8]>)>;

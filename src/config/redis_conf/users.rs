@@ -127,9 +127,6 @@ fn protect(default: &User, line: &Directive, conversion: &mut Conversion) -> boo
     };
     conversion.set("password_file", PASSWORD_FILE);
     conversion.differs(line, format_args!("{step} {PASSWORD_FILE}, for only the server to read"));
-    if default.is_on() && default.passwords().len() == 0 {
-        conversion.differs(line, "remove `password_file` after the ACL commands");
-    }
     false
 }
 

@@ -120,7 +120,6 @@ impl ReplicatedState {
         tier::inherit(&mut rest.store, store);
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
-        rest.has_local_password = self.state.has_local_password;
         self.raft.log_mut().begin_loading();
         self.index_builds = Default::default();
         let former = std::mem::replace(&mut self.state, rest);
@@ -135,7 +134,6 @@ impl ReplicatedState {
     pub(crate) fn loaded(&mut self, mut state: State) {
         self.raft.log_mut().end_loading();
         state.scripts.inherit(&mut self.state.scripts);
-        state.has_local_password = self.state.has_local_password;
         state.history = std::mem::take(&mut self.state.history);
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());

@@ -314,6 +314,7 @@ fn launch(
             command.env_remove(name);
         }
     }
+    command.envs(kvorum_config::default_password_variable().map(|it| ("KVORUM_PASSWORD", it)));
     command.envs(watchdog.map(|period| ("WATCHDOG_USEC", period.as_micros().to_string())));
     command.stdin(input).stdout(output).spawn()
 }

@@ -91,34 +91,41 @@ fn work(job: Job) -> Done {
     }
 }
 
-/// `>password` becomes `#hash`, and `<password` becomes `!hash`. A password that the user has keeps
-/// its hash, so the same command twice changes nothing.
-fn prepare(mut modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>) -> Vec<Vec<u8>> {
-    for modifier in &mut modifiers {
-        let Some((sign @ (b'>' | b'<'), password)) = modifier.split_first() else { continue };
-        let known = hashes.iter().find(|hash| is_hash_of(password, hash)).cloned();
-        *modifier = match (sign, known) {
-            (b'<', Some(known)) => format!("!{known}").into(),
-            // Applying this returns the error for an unknown password.
-            (b'<', None) => b"!".into(),
-            (_, known) => {
-                let made = known.unwrap_or_else(|| hash(password));
-                let modifier = format!("#{made}").into();
+/// `>password` becomes `#hash`, and `<password` becomes `!hash` for each of its hashes. A password
+/// that the user has keeps its hash, so the same command twice changes nothing.
+fn prepare(modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>) -> Vec<Vec<u8>> {
+    let mut prepared = Vec::new();
+    for modifier in modifiers {
+        match &modifier[..] {
+            [b'>', password @ ..] => {
+                let known = hashes.iter().position(|hash| is_hash_of(password, hash));
+                let made = known.map_or_else(|| hash(password), |at| hashes.remove(at));
+                prepared.push(format!("#{made}").into());
                 hashes.push(made);
-                modifier
             }
-        };
+            [b'<', password @ ..] => {
+                let known =
+                    Vec::from_iter(hashes.extract_if(.., |hash| is_hash_of(password, hash)));
+                // Applying a bare `!` returns the error for an unknown password.
+                prepared.extend(known.is_empty().then(|| b"!".into()));
+                prepared.extend(known.iter().map(|hash| format!("!{hash}").into()));
+            }
+            _ => prepared.push(modifier),
+        }
     }
-    modifiers
+    prepared
 }
 
 /// Hashes a new password with a random salt.
 fn hash(password: &[u8]) -> Box<str> {
+    hash_with_salt(password, &rand::random::<[u8; 16]>())
+}
+
+pub(super) fn hash_with_salt(password: &[u8], salt: &[u8]) -> Box<str> {
     let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are valid");
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::default(), params);
-    let salt: [u8; 16] = rand::random();
     let hash: PasswordHash =
-        argon2.hash_password_with_salt(password, &salt).expect("passwords and salts are short");
+        argon2.hash_password_with_salt(password, salt).expect("passwords and salts are short");
     hash.to_string().into()
 }
 

@@ -1,10 +1,12 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
-//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and
-//! `confirmations` checks that a password is not outdated.
+//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread,
+//! `confirmations` checks that a password is not outdated, and `own_password` has the rule for
+//! `--password-file`.
 
 mod confirmations;
 mod hashes;
 mod logins;
+mod own_password;
 mod published;
 
 use std::collections::HashMap;
@@ -17,7 +19,7 @@ use kvorum_console::PublishedUsers;
 use kvorum_core::shards::FORMING;
 use kvorum_core::{Authentication, Node, Principal, UndecidedUsers};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
-use kvorum_protocol::shards::GROUP_USER;
+use kvorum_protocol::shards::{GROUP_USER, ROOT};
 use kvorum_protocol::{LogIndex, NodeId, Request};
 use kvorum_replica::blocking::Credentials;
 use sha2::Sha256;
@@ -30,6 +32,7 @@ use confirmations::Confirmations;
 pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
 use logins::Logins;
 pub use logins::{Answer, Digest, Target, Ticket, Verdict};
+pub use own_password::{Overruled, OwnPassword};
 
 /// The start of a [delegation](Access::delegation).
 pub const DELEGATION: &str = "for ";
@@ -233,8 +236,10 @@ pub struct Users {
     lacks_data: bool,
     /// `--require-login`.
     requires_login: bool,
-    /// The hashes of the accepted forms of the password in `--password-file`.
-    passwords: Vec<String>,
+    own_password: Option<OwnPassword>,
+    stored_file_password: Option<Box<str>>,
+    /// Whether the cluster is probably about to store this node's password.
+    pub is_password_changing: bool,
     /// Recent denials, for `ACL LOG`.
     pub denials: Denials,
     /// The copy for the console, if it is enabled.
@@ -255,11 +260,10 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Creates a table without users until the state is [loaded](Users::reload). `passwords` are
-    /// the hashes of this node's password for `default`.
+    /// Creates a table without users until the state is [loaded](Users::reload).
     pub fn new(
         requires_login: bool,
-        passwords: Vec<String>,
+        own_password: Option<OwnPassword>,
         undecided: Option<UndecidedUsers>,
     ) -> Users {
         Users {
@@ -269,7 +273,9 @@ impl Users {
             undecided,
             lacks_data: true,
             requires_login,
-            passwords,
+            own_password,
+            stored_file_password: None,
+            is_password_changing: false,
             denials: Denials::default(),
             published: None,
             logins: Logins::default(),
@@ -305,13 +311,16 @@ impl Users {
         self.generation += 1;
         self.undecided.take_if(|it| is_decided(it, node));
         self.lacks_data = lacks_data(node);
-        let default = Account::implicit(DEFAULT, users);
-        let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
+        let mut accounts = HashMap::new();
         let mut stored = HashMap::new();
         store.database(USERS).each(|item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();
             stored.insert(name, (User::parse(item.value()), item.created(), item.version()));
         });
+        let implicit = || (User::initial_default(), LogIndex(0), LogIndex(0));
+        let (default, ..) = stored.entry(DEFAULT.into()).or_insert_with(implicit);
+        let is_alone = node.raft().membership().is_alone() && has_own_users(node);
+        self.apply_own_password(default, is_alone);
         for (name, (user, created, version)) in &stored {
             let etcd = user.etcd().with_roles(|role| stored.get(role).map(|(it, ..)| it.etcd()));
             let (user, created, version) = (user.clone(), *created, *version);
@@ -331,19 +340,6 @@ impl Users {
     /// Whether there is a user besides `default`, or a client must authenticate.
     pub fn is_configured(&self) -> bool {
         self.accounts.len() > 1 || !self.allows_anonymous()
-    }
-
-    /// Replaces this node's password for `default`.
-    pub fn set_password(&mut self, forms: &[Vec<u8>]) {
-        self.passwords = forms.iter().map(|form| sha256(form)).collect();
-        // Force a reload: anonymous clients may now have to authenticate.
-        self.seen = None;
-    }
-
-    /// Returns the password with which `kvorum shard add` logs in as a group at an empty node that
-    /// has the same password file. The administrator may not know that password.
-    pub fn join_token(&self) -> Option<String> {
-        Some(derived_password(self.passwords.first()?.as_bytes(), "join"))
     }
 
     fn account(&self, name: &[u8]) -> Option<&Rc<Account>> {
@@ -388,16 +384,13 @@ impl Users {
 
     /// Whether this node accepts any password for a user.
     fn is_open(&self, account: &Account) -> bool {
-        let is_default = &*account.name == DEFAULT;
-        account.user.needs_no_password()
-            && !self.requires_login
-            && (!is_default || self.passwords.is_empty())
+        account.user.needs_no_password() && !self.requires_login
     }
 
     /// Whether this node admits anonymous clients if `default` has these rules.
     fn admits_anonymous(&self, default: &User) -> bool {
         let is_open = default.is_on() && default.needs_no_password();
-        is_open && !self.requires_login && self.passwords.is_empty()
+        is_open && !self.requires_login && self.own_password.is_none()
     }
 
     /// Whether clients are served without authentication.
@@ -407,12 +400,8 @@ impl Users {
 
     /// Whether any enabled user can authenticate.
     pub fn can_authenticate(&self) -> bool {
-        let can_authenticate = |account: &Rc<Account>| {
-            let is_default = &*account.name == DEFAULT;
-            self.is_open(account)
-                || account.user.passwords().len() > 0
-                || is_default && !self.passwords.is_empty()
-        };
+        let can_authenticate =
+            |account: &Rc<Account>| self.is_open(account) || account.user.passwords().len() > 0;
         self.accounts.values().any(|account| account.user.is_on() && can_authenticate(account))
     }
 
@@ -506,8 +495,7 @@ impl Users {
         if self.is_open(&account) {
             return None;
         }
-        let own = self.passwords.iter().filter(|_| &*account.name == DEFAULT);
-        Some(account.user.passwords().chain(own.map(String::as_str)).map(Into::into).collect())
+        Some(account.user.passwords().map(Into::into).collect())
     }
 
     /// Returns a keyed hash of `words`.
@@ -520,6 +508,11 @@ impl Users {
 #[cold]
 fn is_decided(UndecidedUsers { last, .. }: &UndecidedUsers, node: &Node) -> bool {
     node.leader().is_some() && (node.applied() >= *last || node.status().last < *last)
+}
+
+/// Whether a node's group decides about its users, and does not copy those of a root.
+pub fn has_own_users(node: &Node) -> bool {
+    node.store().slots.record().is_none_or(|record| record.map.own == ROOT)
 }
 
 /// Whether a node is empty, or its store has not formed.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kvorum_commands::acl::DEFAULT;
 use kvorum_console::Profile;
 
 use super::Users;
@@ -12,10 +11,8 @@ impl Users {
     pub(super) fn publish(&self) {
         let Some(published) = &self.published else { return };
         let profiles = self.accounts.iter().map(|(name, account)| {
-            let node_password = self.passwords.first().filter(|_| &**name == DEFAULT);
-            let node_password = node_password.map(|hash| hash.as_str().into());
             let (user, is_open) = (account.user.clone(), self.is_open(account));
-            (name.clone(), Arc::new(Profile { user, is_open, node_password }))
+            (name.clone(), Arc::new(Profile { user, is_open }))
         });
         published.set(profiles.collect());
     }

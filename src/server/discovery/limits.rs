@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use kvorum_core::Instant;
 
-use super::{Addresses, Recorder};
+use super::Recorder;
+use super::records::of_most_voters;
 
 /// The time in which a new list normally takes effect.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -14,14 +15,9 @@ const WARNING_DELAY: Duration = Duration::from_secs(5);
 pub(super) fn agree(recorder: &mut Recorder<'_>) {
     let own = &recorder.node.config().database_limits;
     recorder.discovery.own.database_limits = (!own.is_empty()).then(|| own.to_string());
-    let voters = recorder.node.raft().voters();
-    let list_of = |id| Addresses::of(recorder.directory(), id).database_limits.unwrap_or_default();
-    let agreed = recorder.node.leads().then(|| {
-        let lists = || voters.iter().copied().map(list_of);
-        let is_common = |list: &&str| 2 * lists().filter(|it| it == list).count() > voters.len();
-        lists().find(is_common)?.parse().ok()
-    });
-    recorder.node.settings().set_agreed_limits(agreed.flatten());
+    let agreed = of_most_voters(recorder.directory(), |it| it.database_limits);
+    let agreed = agreed.and_then(|list| list.unwrap_or_default().parse().ok());
+    recorder.node.settings().set_agreed_limits(agreed);
     warn_if_overruled(recorder);
 }
 

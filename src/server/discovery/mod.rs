@@ -7,6 +7,7 @@
 
 mod limits;
 pub mod member_changes;
+mod password;
 mod records;
 
 use std::time::Duration;
@@ -24,6 +25,7 @@ use kvorum_protocol::{ClusterId, LogIndex, NodeId, Quorum};
 use crate::peer::Peers;
 use kvorum_config::{Config, is_wildcard};
 
+pub use password::store_password;
 pub use records::{
     Addresses, Conflicts, etcd_address, find_conflicts, full_members, may_lead, request_transfer,
     runs_consul_checks, store_token_key, token_key,
@@ -47,6 +49,8 @@ pub struct Discovery {
     pub own: Addresses,
     /// The ports that refuse keys, as of the last health check.
     pub conflicts: Conflicts,
+    /// The progress of storing the voters' password.
+    pub password: password::PasswordState,
     /// The current leader, or else the last one.
     last_leader: Option<NodeId>,
     /// When this node lost its leader; `None` while it has one.
@@ -138,6 +142,7 @@ pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
     limits::agree(recorder);
+    store_password(recorder);
     records::advertise(recorder);
     records::compare_flags(recorder);
     records::execute_transfer(recorder);

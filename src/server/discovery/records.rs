@@ -18,7 +18,7 @@ use crate::auth::Access;
 pub(super) const RECORDS: ReplyTo = ReplyTo { forwards: true, ..Origin::Discovery.reply_to(0) };
 
 /// The interval at which a node repeats the write of its addresses until it has applied them.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The advertised addresses of a member's additional ports, and its conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub struct Addresses<S = String> {
     pub check_networks: Option<S>,
     /// Its `--database-limits`.
     pub database_limits: Option<S>,
+    /// The hash of its password for `default`.
+    pub password: Option<S>,
     /// The member that runs Consul's checks for this one, a leader without a Consul port.
     pub check_runner: Option<NodeId>,
     /// Whether the member's disk has recently stalled while it was the leader.
@@ -63,6 +65,7 @@ impl<'a> Addresses<&'a str> {
             datacenter: directory.discovery.own.datacenter.as_deref(),
             check_networks: directory.discovery.own.check_networks.as_deref(),
             database_limits: directory.discovery.own.database_limits.as_deref(),
+            password: directory.discovery.own.password.as_deref(),
             check_runner: directory.discovery.own.check_runner,
             has_stalled: directory.node.raft().health().is_on_probation(),
             is_full: etcd.is_some() && directory.node.replicated().gauges().is_full(),
@@ -81,6 +84,7 @@ impl<'a> Addresses<&'a str> {
             datacenter: find("datacenter="),
             check_networks: find("check_networks="),
             database_limits: find("database_limits="),
+            password: find("password="),
             check_runner: find("check_runner=").and_then(|it| it.parse().ok()).map(NodeId),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
@@ -109,6 +113,7 @@ impl<'a> Addresses<&'a str> {
             ("datacenter=", self.datacenter),
             ("check_networks=", self.check_networks),
             ("database_limits=", self.database_limits),
+            ("password=", self.password),
             ("check_runner=", check_runner.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
@@ -130,6 +135,16 @@ pub(super) fn advertise(recorder: &mut Recorder<'_>) {
         recorder.discovery.next_write = now.after(RETRY_INTERVAL);
         write(recorder, Record::Addresses(id), &text, None);
     }
+}
+
+/// Returns the value that more than half of the voters have, if this node is the leader.
+pub(super) fn of_most_voters<'a, T: PartialEq>(
+    directory: Directory<'a>,
+    value_of: fn(Addresses<&'a str>) -> T,
+) -> Option<T> {
+    let voters = directory.node.leads().then(|| directory.node.raft().voters())?;
+    let values = || voters.iter().map(|id| value_of(Addresses::of(directory, *id)));
+    values().find(|value| 2 * values().filter(|it| it == value).count() > voters.len())
 }
 
 /// Warns when another member starts to serve Memcached or Consul clients with other settings.

@@ -159,9 +159,9 @@ impl Peers {
         };
         self.epoch += 1;
         let Some(route) = self.routes.get(&member) else { return };
-        let version = route.dials[lane_index(lane)].version;
-        let own = self.introduction(member, lane, version, node);
-        let secret = self.secret.clone();
+        let dial = &route.dials[lane_index(lane)];
+        let own = self.introduction(member, lane, dial.version, node);
+        let secret = self.authentication.offered(dial.refused_secrets);
         link.stage = Stage::Dialing(link.outbox.append(|out| Dialer::new(own, secret, out)));
         link.deadline = now.monotonic.after(HANDSHAKE_MAX);
     }
@@ -217,7 +217,11 @@ impl Peers {
         self.register(&mut stream, id)?;
         // The acceptor learns the actual peer, lane and version from the caller.
         let own = self.introduction(self.id, Lane::Control, VERSION, node);
-        let stage = Stage::Accepting(Acceptor::new(own, self.secret.clone()));
+        let mut acceptor = Acceptor::new(own, self.authentication.expected());
+        if self.authentication.is_optional() {
+            acceptor.make_secret_optional();
+        }
+        let stage = Stage::Accepting(acceptor);
         let deadline = now.monotonic.after(HANDSHAKE_MAX);
         let origin = Origin::Accepted(None);
         let link = Link::new(stream, id, address.to_string(), origin, stage, deadline);
@@ -245,7 +249,8 @@ impl Peers {
             address: self.advertised_address(),
             term: self.durable.term,
             durable: self.durable.last,
-            has_secret: self.secret.is_some(),
+            // The handshake sets it.
+            has_secret: false,
             nonce: rand::random(),
             known: self.known.incarnations(),
         }
@@ -334,6 +339,7 @@ impl Peers {
             }
             false => self.known.authorize(self.id, &theirs, self.roster.list()),
         };
+        let authorized = self.authentication.check_user(&theirs, link.source()).and(authorized);
         if let Err(refusal) = authorized.and_then(|()| check_cluster_version(&theirs, node)) {
             let Link { stage, outbox, .. } = link;
             outbox.append(|out| match stage {
@@ -510,6 +516,7 @@ impl Peers {
         let dial = route.dial(lane);
         dial.state = DialState::Open(link.id);
         dial.failures = 0;
+        self.authentication.confirm(dial.refused_secrets);
         let address = dial.address.clone();
         route.reached = Some(address.clone());
         self.moved = None;

@@ -2,9 +2,10 @@
 //!
 //! Read [`peers`] first: it is the reactor's interface. Each other member has a [`route`]: two
 //! dialed connections for sending, and two accepted ones for receiving. A [`link`] is one
-//! connection of either kind, with an `inbox` and an `outbox`; `security` adds TLS. The wire
-//! protocol is in `protocol/src/peer/PEER.md`.
+//! connection of either kind, with an `inbox` and an `outbox`; `security` adds TLS, and
+//! `authentication` chooses the secret. The wire protocol is in `protocol/src/peer/PEER.md`.
 
+mod authentication;
 mod handshake;
 mod inbox;
 mod keepalive;
@@ -25,9 +26,12 @@ mod route;
 mod secret_file;
 mod security;
 
+pub use authentication::Authentication;
 pub use keepalive::SharedLinks;
 pub use known_file::{KnownError, load as load_known};
 pub use peers::{Peers, PeersConfig, descriptors, is_peer};
 pub use roster::list_members;
-pub use secret_file::{SecretError, read_password, read_secret, read_secret_bytes};
+pub use secret_file::{
+    SecretError, read_password, read_password_variable, read_secret, read_secret_bytes,
+};
 pub use security::Security;

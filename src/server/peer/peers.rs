@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Control, Lane, Message, Presence, Reason, Rejection, Secret};
+use kvorum_protocol::peer::{Control, Lane, Message, Presence, Reason, Rejection};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use kvorum_storage::LogTail;
 use kvorum_storage::disk::Disk;
@@ -15,6 +15,7 @@ use kvorum_tls::Handshakes;
 use mio::event::Event;
 use mio::{Registry, Token, Waker};
 
+use super::authentication::Authentication;
 use super::keepalive::SharedLinks;
 use super::known::Known;
 use super::known_file::KnownFile;
@@ -23,7 +24,7 @@ use super::log_throttle::LogThrottle;
 use super::resolve::Resolver;
 use super::roster::Roster;
 use super::round_trips::RoundTrips;
-use super::route::{Route, lane_index};
+use super::route::{DialState, Route, lane_index};
 use super::security::{Security, refine_end};
 use crate::listener::Listener;
 use crate::logging::{Tone, say_event};
@@ -74,8 +75,8 @@ pub struct PeersConfig {
     pub durable: LogTail,
     /// The table of known voters.
     pub known: Known,
-    /// The cluster secret.
-    pub secret: Option<Secret>,
+    /// The secrets of the peers.
+    pub authentication: Authentication,
     /// Peer TLS, if enabled.
     pub security: Option<Security>,
     /// The peer port.
@@ -108,7 +109,7 @@ pub struct Peers {
     pub(super) epoch: u64,
     /// The durable log tail.
     pub(super) durable: LogTail,
-    pub(super) secret: Option<Secret>,
+    pub authentication: Authentication,
     pub(super) security: Option<Security>,
     pub(super) handshakes: Handshakes,
     /// See [`PeersConfig::http_port`].
@@ -176,7 +177,7 @@ impl Peers {
             boot: rand::random(),
             epoch: 0,
             durable: config.durable,
-            secret: config.secret,
+            authentication: config.authentication,
             security: config.security,
             handshakes: Handshakes::default(),
             http_port: config.http_port,
@@ -335,11 +336,6 @@ impl Peers {
     /// Yields the members that are not connected because their secret differs.
     pub fn with_other_secret(&self) -> impl Iterator<Item = NodeId> {
         self.routes.values().filter(|it| it.has_other_secret && !it.is_joined).map(|it| it.member)
-    }
-
-    /// Replaces the cluster secret for new connections.
-    pub fn set_secret(&mut self, secret: Secret) {
-        self.secret = Some(secret);
     }
 
     /// Takes a rejection that must stop this node: it has lost data, was removed, or belongs to
@@ -531,10 +527,17 @@ impl Peers {
         node: &mut Node,
     ) {
         let Some(route) = self.routes.get_mut(&member) else { return };
-        route.has_other_secret = matches!(
+        let has_other_secret = matches!(
             end,
             End::Refused { refusal, .. } | End::Refuses(refusal) if refusal.reason == Reason::Secret
         );
+        let dial = route.dial(lane);
+        dial.refused_secrets += usize::from(has_other_secret);
+        if has_other_secret && self.authentication.has_another(dial.refused_secrets) {
+            dial.state = DialState::Waiting(now.monotonic);
+            return;
+        }
+        route.has_other_secret = has_other_secret;
         let dial = route.dial(lane);
         let is_other_version = matches!(
             end,

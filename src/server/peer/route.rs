@@ -73,6 +73,8 @@ pub struct Dial {
     pub version: u16,
     /// Dial in plaintext, because the member did not answer in TLS.
     pub is_plain: bool,
+    /// How often the member has refused a secret, which selects the next one.
+    pub refused_secrets: usize,
 }
 
 /// The shortest time between two redials of connections that have been open.
@@ -107,6 +109,7 @@ impl Route {
             address: String::new(),
             version: VERSION,
             is_plain: false,
+            refused_secrets: 0,
         };
         Route {
             member,

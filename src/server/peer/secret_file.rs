@@ -7,10 +7,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use kvorum_config::SecretFile;
+use kvorum_config::{SecretFile, default_password_variable};
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::peer::{SECRET_BYTES_MIN, Secret};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
+
+use crate::auth::OwnPassword;
 
 /// Why a secret cannot be loaded. Displays as one line.
 #[derive(Debug)]
@@ -93,25 +95,33 @@ pub fn read_secret_bytes(path: &Path, what: &'static str) -> Result<Vec<u8>, Sec
     Ok(file.bytes().to_vec())
 }
 
-/// Reads a password, and returns its [accepted forms](SecretFile::accepted_passwords).
+/// Reads the [password](SecretFile::password) of a server.
 ///
 /// # Errors
 /// The file is unreadable, accessible to all users, or empty.
-pub fn read_password(path: &Path) -> Result<Vec<Vec<u8>>, SecretError> {
+pub fn read_password(path: &Path) -> Result<OwnPassword, SecretError> {
     let error = |fault| SecretError { path: path.to_owned(), what: "password", fault };
     let file = read(path).map_err(error)?;
-    let passwords = file.accepted_passwords();
-    if passwords.last().ok_or_else(|| error(Fault::Empty))?.len() > PASSWORD_BYTES_MAX {
-        return Err(error(Fault::Long));
-    }
-    if passwords.len() == 1 && file.lines().is_some_and(|lines| lines.len() > 1) {
+    let password = file.password().ok_or_else(|| error(Fault::Empty))?;
+    if password == file.bytes() && file.lines().is_some_and(|lines| lines.len() > 1) {
         log::warn!(
             "{}: the password consists of all lines of the file; to use one line, put it first \
              and start the others with #",
             path.display()
         );
     }
-    Ok(passwords)
+    OwnPassword::new(&password).ok_or_else(|| error(Fault::Long))
+}
+
+/// Reads the password of a server from its environment.
+///
+/// # Errors
+/// The password is too long.
+pub fn read_password_variable() -> Result<Option<OwnPassword>, SecretError> {
+    let error =
+        || SecretError { path: "KVORUM_PASSWORD".into(), what: "password", fault: Fault::Long };
+    let password = default_password_variable();
+    password.map(|password| OwnPassword::new(password.as_bytes()).ok_or_else(error)).transpose()
 }
 
 fn read(path: &Path) -> Result<SecretFile, Fault> {
@@ -168,7 +178,10 @@ mod tests {
         write(" \n", 0o600);
         assert!(read_password(&path).unwrap_err().to_string().contains("contains no password"));
         write("two words\n", 0o600);
-        assert_eq!(read_password(&path).unwrap(), [b"two words"]);
+        assert_eq!(
+            read_password(&path).unwrap().hash,
+            OwnPassword::new(b"two words").unwrap().hash
+        );
         write("   too short          \n\n", 0o600);
         assert!(read_secret(&path).unwrap_err().to_string().contains("at least 16 bytes"));
     }

@@ -343,12 +343,13 @@ impl Reactor {
                 }
                 (Control::UseSecret(secret), Some(peers)) => {
                     log::info!("reloaded the cluster secret; new peer connections use it");
-                    peers.set_secret(secret);
+                    peers.authentication.set_secret(secret);
                 }
                 (Control::UseSecret(_), None) => {}
                 (Control::UsePassword(password), _) => {
-                    log::info!("reloaded the password of the `default` user; new logins need it");
-                    server.users.set_password(&password);
+                    log::info!("reloaded the password of the `default` user");
+                    server.discovery.own.password = Some(password.hash.to_string());
+                    server.users.set_own_password(password);
                 }
                 (Control::UseMachinePassword(password), _) => {
                     let former = server.shards.logins.machine_password.replace(password);
@@ -436,6 +437,9 @@ impl Host for Reactor {
         let Reactor { clients, group, .. } = self;
         group.route_output(now);
         clients.follow_users(&mut group.replica);
+        if let Some(peers) = &mut group.peers {
+            peers.authentication.follow(&clients.server.users);
+        }
         clients.follow_store(now, &mut group.replica);
         clients.note_write_indexes(&group.replica.node, &group.replica.out.forwarded);
         clients.notify_before_replies(now, &mut group.replica);
@@ -456,6 +460,7 @@ impl Host for Reactor {
         self.stored_version.follow(&group.replica.node);
         admin.report_events(now, &mut group.replica.node);
         clients.follow_cluster(now, group);
+        clients.follow_password(now, group);
         clients.maintain_store(now, group);
         clients.release_replies(&group.replica.node);
         if !group.replica.watchers.is_empty() {

@@ -166,10 +166,11 @@ pub fn shard_status(turn: &mut TurnContext<'_>, access: &Access) -> Vec<u8> {
     let (recorder, shards) = turn.recorder();
     let mut status = shards::status(shards, recorder.directory());
     let replication = shards::replication(recorder.directory(), recorder.now.monotonic);
-    status.has_password = turn.server.config.password_file.is_some();
+    let password = turn.server.users.own_password();
+    status.has_password = password.is_some();
     status.unaware_clients = unaware::list(turn);
     let mut extension = turn.node.shard_status_extension();
     let is_administrator = access.has_logged_in() && !access.is_restricted && !access.is_group;
-    extension.join_token = turn.server.users.join_token().filter(|_| is_administrator);
+    extension.join_token = password.filter(|_| is_administrator).map(|it| it.join_token.clone());
     [encode_extended(&status, &extension), replication.encode_to_vec()].concat()
 }

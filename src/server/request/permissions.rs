@@ -241,8 +241,10 @@ impl ClientState {
             }
             Some(Verdict::Correct) => users.confirmations.ask(ticket),
             Some(verdict) => {
+                let is_changing = users.is_password_changing && name == acl::DEFAULT.as_bytes();
                 let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
                 let (login, cause) = match users.logins.has_caught_up() && !users.lacks_data() {
+                    true if is_changing => (Login::UsersOutdated, "the password is being replaced"),
                     true => (Login::Denied, "wrong password or unknown user"),
                     false => (Login::UsersOutdated, "this node has no data or no leader"),
                 };

@@ -1,12 +1,14 @@
 //! Submits the `ACL` commands that write.
 
 use kvorum_core::{Node, Refusal};
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
 use super::client::ClientState;
 use super::execute::{Execution, RequestOptions, count_pending};
 use super::turn::TurnContext;
+use crate::auth::Overruled;
 use crate::request::Unhashed;
 use crate::shards::refuse_if_superseded;
 use crate::stats::latencies::Group;
@@ -37,7 +39,18 @@ impl ClientState {
                 }
             }
         }
+        let overruled = match command.op {
+            Op::Call(call) => turn.server.users.check_change(Args::new().load(call)).err(),
+            _ => None,
+        };
         let outcome = match command.op {
+            _ if let Some(overruled) = overruled => {
+                let waits = matches!(overruled, Overruled::IsEarly)
+                    && self.await_admission(turn, options.timeout).is_ok();
+                let message = overruled.message();
+                let refusal = Response::Error { code: ErrorCode::BadRequest, message };
+                waits.then_some(Execution::Later).ok_or(refusal)
+            }
             Op::Call(call) if !ClientState::runs_as_user(&command) && self.relays(turn.node) => {
                 let to = self.reply_to(turn, tag, Group::Write);
                 if is_root(turn.node) && turn.node.leader().is_none() {

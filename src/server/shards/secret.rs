@@ -197,8 +197,8 @@ pub fn check_login(
         return Some(node.store().slots.extension().secret_version);
     }
     let Some(record) = node.store().slots.record() else {
-        let token = users.join_token().filter(|_| node.replicated().is_blank())?;
-        return is_same_secret(token.as_bytes(), password).then_some(0);
+        let own = users.valid_own_password().filter(|_| node.replicated().is_blank())?;
+        return is_same_secret(own.join_token.as_bytes(), password).then_some(0);
     };
     let version = node.store().slots.extension().secret_version;
     let previous = shards.logins.previous.iter().filter(|it| now < it.1);

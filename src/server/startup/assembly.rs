@@ -24,12 +24,14 @@ use super::endpoints;
 use super::error::ServeError;
 use super::ports::Ports;
 use crate::admission::ClientTls;
-use crate::auth::{Users, sha256};
+use crate::auth::{OwnPassword, Users};
 use crate::clock;
 use crate::disks::Disks;
 use crate::logging::{AuditFile, AuditLog};
 use crate::memory_pool::PoolMember;
-use crate::peer::{PeersConfig, load_known, read_password, read_secret};
+use crate::peer::{
+    Authentication, PeersConfig, load_known, read_password, read_password_variable, read_secret,
+};
 use crate::reactor::{GroupParts, Parts, Reactor, has_formed};
 use crate::request::ServerContext;
 use crate::shards::machine_password;
@@ -79,7 +81,7 @@ impl Prepared {
         let advertised = self.ports.advertised(&config, &address);
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
         let guesses = settings.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
-        let peers = self.peers_config(&config, &address, guesses)?;
+        let mut peers = self.peers_config(&config, &address, guesses)?;
         let Prepared { credentials, opened, mut ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
         let is_reachable = ports.are_exposed();
@@ -88,7 +90,7 @@ impl Prepared {
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
         warn_of_old_version(&config, &node);
         warn_of_bootstrap(&settings, &node);
-        configure(&mut node, &settings, &credentials);
+        configure(&mut node, &settings);
         let snapshots = snapshots_config(
             &config,
             settings.incremental_snapshots,
@@ -113,7 +115,10 @@ impl Prepared {
             values.audit.get_or_init(|| file.clone());
         }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
-        let users = Users::new(config.require_login, credentials.passwords, undecided);
+        let users = Users::new(config.require_login, credentials.password, undecided);
+        if let Some(peers) = &mut peers {
+            peers.authentication.follow(&users);
+        }
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = settings.redis;
@@ -127,6 +132,7 @@ impl Prepared {
         server.users.published = console.as_ref().map(|console| console.users.clone());
         server.shards.published = console.as_ref().map(|console| console.map.clone());
         server.discovery.own = advertised;
+        server.discovery.own.password = server.users.own_password().map(|it| it.hash.to_string());
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
             let check = certificates.watch(server.address.clone(), shared.control_sender);
@@ -179,7 +185,12 @@ impl Prepared {
             durable: LogTail { term: data.recovery.term(), last: data.recovery.claimed_index() },
             listener,
             known,
-            secret: self.credentials.cluster_secret.take(),
+            authentication: Authentication::new(
+                self.credentials.cluster_secret.take(),
+                config.peer_tls == TlsMode::Required,
+                is_new,
+                !config.join.is_empty(),
+            ),
             security: self.credentials.tls.peers.take(),
             trace: config.trace_peers,
             http_port: self.ports.http.as_ref().map_or(0, |http| http.advertised(address)),
@@ -189,7 +200,7 @@ impl Prepared {
 }
 
 /// Applies the settings that are not part of `NodeConfig`.
-fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
+fn configure(node: &mut Node, settings: &Settings) {
     match &settings.supervised {
         Some(member) if member.group != ROOT => node.await_store(),
         Some(member) if !member.is_adopted && node.raft().voters().len() > 1 => {
@@ -201,7 +212,6 @@ fn configure(node: &mut Node, settings: &Settings, credentials: &Credentials) {
         node.state().history.reduce();
     }
     node.settings().set_notices(settings.base.notices);
-    node.settings().set_local_password(!credentials.passwords.is_empty());
     node.settings().time_writes(clock::monotonic);
 }
 
@@ -337,8 +347,8 @@ pub struct Credentials {
     pub cluster_secret: Option<Secret>,
     /// The password with which machines authenticate.
     pub machine_password: Option<String>,
-    /// The hashes of the accepted forms of the `default` user's password.
-    pub passwords: Vec<String>,
+    /// This node's password for `default`.
+    pub password: Option<OwnPassword>,
     /// The TLS files, to be watched for changes.
     pub certificates: Option<Certificates>,
     /// The current TLS configurations.
@@ -359,9 +369,11 @@ impl Credentials {
         let mut certificates = Certificates::new(config);
         let tls = certificates.as_mut().map(Certificates::load).transpose();
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
-        let password = config.password_file.as_deref().map(read_password).transpose();
-        let forms = password.map_err(ServeError::Secret)?.unwrap_or_default();
-        let passwords = forms.iter().map(|form| sha256(form)).collect();
-        Ok(Credentials { cluster_secret, machine_password, passwords, certificates, tls })
+        let password = match &config.password_file {
+            Some(file) => read_password(file).map(Some),
+            None => read_password_variable(),
+        };
+        let password = password.map_err(ServeError::Secret)?;
+        Ok(Credentials { cluster_secret, machine_password, password, certificates, tls })
     }
 }

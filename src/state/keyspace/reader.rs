@@ -32,8 +32,6 @@ pub struct KeyspaceReader<'a> {
     random: Option<&'a Cell<u64>>,
     /// The key that the command probably reads.
     pub announced: Announced<'a>,
-    /// See [`Keyspace::has_local_password`].
-    pub(crate) has_local_password: bool,
 }
 
 /// A key whose hash, for store index 0, was computed during the prefetch.
@@ -66,16 +64,7 @@ impl<'a> KeyspaceReader<'a> {
         time: LogTimeMs,
         random: Option<&'a Cell<u64>>,
     ) -> KeyspaceReader<'a> {
-        KeyspaceReader {
-            store,
-            metadata,
-            scripts,
-            database,
-            time,
-            random,
-            announced: None,
-            has_local_password: false,
-        }
+        KeyspaceReader { store, metadata, scripts, database, time, random, announced: None }
     }
 
     /// Returns the item of a key, and counts its use.
@@ -178,10 +167,6 @@ impl Keyspace for KeyspaceReader<'_> {
 
     fn random(&self) -> u64 {
         self.random.map_or(0, next_random)
-    }
-
-    fn has_local_password(&self) -> bool {
-        self.has_local_password
     }
 
     fn usage(&self, key: &[u8]) -> Option<KeyUsage> {

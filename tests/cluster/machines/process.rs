@@ -172,33 +172,32 @@ mod long {
             command.args(arguments).arg("--cluster-secret-file").arg(file("secret", id));
             Process::start(command.arg("--password-file").arg(file("password", id)))
         };
-        let await_write = |machines: &Machines, id, word: &str| {
+        let await_write = |machines: &Machines, id, words: &[&str]| {
             poll(Duration::from_millis(100), "the machine takes a write", || {
                 TcpStream::connect(machines.address(id, 1)).ok()?;
                 let mut client = Resp::connect(&machines.address(id, 1));
-                ask(&mut client, &format!("AUTH {}", word.repeat(8)));
+                words
+                    .iter()
+                    .find(|it| ask(&mut client, &format!("AUTH {}", it.repeat(8))) == "+OK")?;
                 (ask(&mut client, "SET key 1") == "+OK").then_some(())
             });
         };
         (1..=3).for_each(|id| write(id, "old"));
         let [mut first, mut second, mut third] = [1, 2, 3].map(|id| launch(&machines, id));
-        (1..=3).for_each(|id| await_write(&machines, id, "old"));
+        (1..=3).for_each(|id| await_write(&machines, id, &["old"]));
 
         write(2, "new");
         second.stderr.wait_for("reloaded the cluster secret");
-        [(2, "new"), (1, "old"), (3, "old")]
-            .into_iter()
-            .for_each(|(id, word)| await_write(&machines, id, word));
+        (1..=3).for_each(|id| await_write(&machines, id, &["old"]));
         // A restarted machine can reach only those that have the new secret.
         third.stop(Signal::TERM);
         write(3, "new");
         let _third = launch(&machines, 3);
-        [(1, "old"), (2, "new")]
-            .into_iter()
-            .for_each(|(id, word)| await_write(&machines, id, word));
+        // The password changes once the leader has the record of that machine.
+        (1..=2).for_each(|id| await_write(&machines, id, &["old", "new"]));
         write(1, "new");
         first.stderr.wait_for("reloaded the cluster secret");
         second.stop(Signal::TERM);
-        [1, 3].into_iter().for_each(|id| await_write(&machines, id, "new"));
+        [1, 3].into_iter().for_each(|id| await_write(&machines, id, &["new"]));
     }
 }

@@ -267,6 +267,7 @@ pub struct Acceptor {
     own: Introduction,
     transcript: Transcript,
     state: AcceptorState,
+    is_secret_optional: bool,
 }
 
 #[derive(Debug)]
@@ -283,7 +284,12 @@ impl Acceptor {
     pub fn new(mut own: Introduction, secret: Option<Secret>) -> Acceptor {
         own.has_secret = secret.is_some();
         let transcript = Transcript { secret, hello: Vec::new(), welcome: Vec::new() };
-        Acceptor { own, transcript, state: AcceptorState::AwaitHello }
+        Acceptor { own, transcript, state: AcceptorState::AwaitHello, is_secret_optional: false }
+    }
+
+    /// Also accepts a dialer that has no secret.
+    pub fn make_secret_optional(&mut self) {
+        self.is_secret_optional = true;
     }
 
     /// Processes a complete frame and appends any reply to `out`. The dialer must be a current or
@@ -316,6 +322,10 @@ impl Acceptor {
                 self.own.to = theirs.from;
                 self.own.lane = theirs.lane;
                 self.own.version = theirs.version;
+                if self.is_secret_optional && !theirs.has_secret {
+                    self.own.has_secret = false;
+                    self.transcript.secret = None;
+                }
                 let is_member =
                     theirs.from != self.own.from && self.may_be_member(&theirs, members);
                 if let Some(refusal) = Rejection::of(&self.own, &theirs, is_member) {

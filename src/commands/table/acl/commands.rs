@@ -277,21 +277,12 @@ fn revoke_roles(keys: &mut dyn KeyspaceMut, roles: &[&[u8]]) {
     }
 }
 
-/// Like [`user_of`], but without a `nopass` that this node's password file overrides.
-fn shown_user(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
-    let mut user = user_of(keys, name)?;
-    if name == DEFAULT.as_bytes() && keys.has_local_password() {
-        user.show_local_password();
-    }
-    Some(user)
-}
-
 fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let names = names(keys);
     reply.array(names.len());
     for name in names {
-        let user = shown_user(keys, &name).expect("it is listed");
-        reply.bulk(&[b"user ", &name[..], b" ", &user.rules()].concat());
+        let user = user_of(keys, &name).expect("it is listed");
+        reply.bulk(&[b"user ", &name[..], b" ", &user.listed_rules()].concat());
     }
     Ok(())
 }
@@ -304,7 +295,7 @@ fn users(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checke
 }
 
 fn get_user(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    let Some(user) = shown_user(keys, args.get(2)) else {
+    let Some(user) = user_of(keys, args.get(2)) else {
         reply.null();
         return Ok(());
     };

@@ -28,7 +28,7 @@ pub use requests::in_name_of;
 pub use sentinel::is_sentinel_query;
 pub use usage::Usage;
 pub(crate) use user::modifier_version;
-pub use user::{LOCAL_PASSWORD, ModifierError, User};
+pub use user::{ModifierError, PASSWORD_FILE, User};
 
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;

@@ -14,9 +14,9 @@ use crate::glob::matches_ignore_case;
 use crate::spec::CommandSpec;
 use crate::table::resolve;
 
-/// The hash that is shown for a node's `--password-file`. It matches no password. The real hash
-/// must stay secret, because the node derives tokens from it.
-pub const LOCAL_PASSWORD: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+/// The start of the rule with the hash of the voters' `--password-file`. A leader writes it, and
+/// `ACL LIST` omits it.
+pub const PASSWORD_FILE: &str = "passwordfile#";
 
 /// The prefix of an argon2id hash. Its parameters follow.
 const ARGON2: &str = "$argon2id$";
@@ -95,6 +95,9 @@ pub struct User {
     /// `nopass`: any password is accepted.
     needs_no_password: bool,
     passwords: Vec<Box<str>>,
+    /// The last hash that came from `--password-file`. It stays when that password is removed, so
+    /// that the unchanged file does not add it again.
+    file_password: Option<Box<str>>,
     root: Selector,
     others: Vec<Selector>,
     etcd: EtcdGrants,
@@ -180,13 +183,24 @@ impl User {
             _ if is("nopass") => {
                 self.needs_no_password = true;
                 self.passwords = Vec::new();
+                self.file_password = None;
             }
             _ if is("resetpass") => {
                 self.needs_no_password = false;
                 self.passwords = Vec::new();
             }
             _ if is("clearselectors") => self.others.clear(),
-            _ if is("reset") => *self = User::default(),
+            _ if is("reset") => {
+                *self = User { file_password: self.file_password.take(), ..User::default() };
+            }
+            _ if Rules::of(cluster_version).stores_password_file
+                && let Some(hash) = word.strip_prefix(PASSWORD_FILE.as_bytes()) =>
+            {
+                match cluster_version {
+                    STORED => self.file_password = Some(checked_hash(hash)?.into()),
+                    _ => self.set_file_password(checked_hash(hash)?),
+                }
+            }
             _ if Rules::of(cluster_version).has_etcd && is("resetetcd") => {
                 self.etcd = EtcdGrants::default()
             }
@@ -199,7 +213,7 @@ impl User {
             _ if Rules::of(cluster_version).administers_etcd && EtcdGrants::is_change(word) => {
                 self.etcd.change(word)?;
             }
-            [b'#', hash @ ..] => self.add_password(hash)?,
+            [b'#', hash @ ..] => self.add_password(hash, cluster_version)?,
             // Password hashing substitutes a bare `!` for a password that the user does not have.
             b"!" => return Err(ModifierError::NoPassword),
             [b'!', hash @ ..] => self.remove_password(hash)?,
@@ -224,11 +238,29 @@ impl User {
         Ok(())
     }
 
-    fn add_password(&mut self, hash: &[u8]) -> Result<(), ModifierError> {
-        let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
-        let hash = hash.ok_or(ModifierError::Hash)?;
+    /// Replaces the password of the former `--password-file` with that of a new one. Other
+    /// passwords stay.
+    pub fn set_file_password(&mut self, hash: &str) {
+        if self.file_password() == Some(hash) {
+            return;
+        }
+        let former = self.file_password.replace(hash.into());
+        self.passwords.retain(|known| Some(known) != former.as_ref() && **known != *hash);
+        self.passwords.push(hash.into());
+        self.needs_no_password = false;
+    }
+
+    /// Returns the last hash that came from `--password-file`, even if it was removed since.
+    #[must_use]
+    pub fn file_password(&self) -> Option<&str> {
+        self.file_password.as_deref()
+    }
+
+    fn add_password(&mut self, hash: &[u8], cluster_version: u16) -> Result<(), ModifierError> {
+        let hash = checked_hash(hash)?;
         if !self.passwords.iter().any(|known| **known == *hash) {
-            if self.passwords.len() == PASSWORDS_MAX {
+            // The password of a file may be one more.
+            if self.passwords.len() >= PASSWORDS_MAX && cluster_version != STORED {
                 return Err(ModifierError::TooManyPasswords);
             }
             self.passwords.push(hash.into());
@@ -238,15 +270,13 @@ impl User {
     }
 
     fn remove_password(&mut self, hash: &[u8]) -> Result<(), ModifierError> {
-        if !str::from_utf8(hash).is_ok_and(is_hash) {
-            return Err(ModifierError::Hash);
-        }
-        let at = self.passwords.iter().position(|known| known.as_bytes() == hash);
+        let hash = checked_hash(hash)?;
+        let at = self.passwords.iter().position(|known| **known == *hash);
         self.passwords.remove(at.ok_or(ModifierError::NoPassword)?);
         Ok(())
     }
 
-    /// Returns the modifiers that recreate this user, as `ACL LIST` shows them.
+    /// Returns the modifiers that recreate this user.
     #[must_use]
     pub fn rules(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
@@ -264,6 +294,9 @@ impl User {
         for rule in self.further_rules() {
             text.push(b' ');
             text.extend(rule);
+        }
+        if let Some(hash) = &self.file_password {
+            text.extend_from_slice(format!(" {PASSWORD_FILE}{hash}").as_bytes());
         }
         text
     }
@@ -292,11 +325,9 @@ impl User {
         self.services.is_empty() || self.services.iter().any(matches)
     }
 
-    /// Replaces `nopass` with [`LOCAL_PASSWORD`].
-    pub(super) fn show_local_password(&mut self) {
-        if std::mem::take(&mut self.needs_no_password) {
-            self.passwords.push(LOCAL_PASSWORD.into());
-        }
+    /// Returns the rules as `ACL LIST` shows them.
+    pub(super) fn listed_rules(self) -> Vec<u8> {
+        User { file_password: None, ..self }.rules()
     }
 
     pub(crate) fn flags(&self) -> Vec<&'static str> {
@@ -461,6 +492,10 @@ pub(crate) fn modifier_version(word: &[u8]) -> u16 {
     rules.filter_map(first_version).fold(COMMANDS, u16::max)
 }
 
+fn checked_hash(word: &[u8]) -> Result<&str, ModifierError> {
+    str::from_utf8(word).ok().filter(|hash| is_hash(hash)).ok_or(ModifierError::Hash)
+}
+
 fn is_hash(word: &str) -> bool {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     let is_sha256 = word.len() == 64 && word.bytes().all(is_digit);
@@ -512,6 +547,28 @@ mod tests {
         user.change(b"#$argon2id$v=19$m=19456,t=2,p=1$c2FsdA$aGFzaA").unwrap();
         assert_eq!(User::parse(&user.rules()), user);
         assert!(!format!("{user:?}").contains("2d71"), "hashes show themselves nowhere");
+    }
+
+    #[test]
+    fn a_password_file_replaces_only_its_own_password_and_only_when_it_changes() {
+        let [first, second] = ["1", "2"].map(|digit| digit.repeat(64));
+        let passwords = |rules: &str| {
+            let user = User::parse(&user(rules).rules());
+            assert!(!user.needs_no_password(), "{rules}");
+            Vec::from_iter(user.passwords().map(str::to_owned))
+        };
+        let file = format!("{PASSWORD_FILE}{first}");
+        assert_eq!(passwords(&format!("nopass {file}")), [&*first]);
+        assert_eq!(passwords(&format!("{file} nopass {file}")), [&*first]);
+        let rotated = passwords(&format!("{file} #{SHA256} {PASSWORD_FILE}{second}"));
+        assert_eq!(rotated, [SHA256, &second]);
+        for removal in ["resetpass", "reset", &format!("!{first}")] {
+            assert_eq!(passwords(&format!("{file} {removal} #{SHA256} {file}")), [SHA256]);
+        }
+        let full =
+            Vec::from_iter((2..10).map(|digit| format!("#{}", digit.to_string().repeat(64))));
+        assert_eq!(passwords(&format!("{} {file}", full.join(" "))).len(), PASSWORDS_MAX + 1);
+        assert_eq!(modifier_version(file.as_bytes()), 12);
     }
 
     #[test]

@@ -41,11 +41,6 @@ impl SettingEvents<'_> {
         tier::set_limits(&mut self.0.replicated.state.store, resident_max, floor_max);
     }
 
-    /// Records whether this node has its own password for `default`.
-    pub fn set_local_password(self, is_set: bool) {
-        self.0.replicated.state.has_local_password = is_set;
-    }
-
     /// Changes the eviction policy.
     pub fn set_eviction(self, policy: Evict) {
         self.0.evictor.set_eviction(&mut self.0.replicated, policy);

@@ -8,6 +8,7 @@ use kvorum_replica::blocking::{End, Waiters};
 
 use super::{Clients, RETRIED_BYTES_MIN};
 use crate::auth::{Access, Answer};
+use crate::discovery;
 use crate::reactor::group::{RaftGroup, Replica};
 
 /// The number of election timeouts for which a correct password waits for its barrier.
@@ -64,6 +65,17 @@ impl Clients {
                 !access.as_ref().is_some_and(|it| it.still_permits(&Request::Read(*read)))
             }
         });
+    }
+
+    /// Stores the password of a single node. The checks of a cluster do that for its voters.
+    #[inline]
+    pub fn follow_password(&mut self, now: &Now, group: &mut RaftGroup) {
+        let is_alone = group.replica.node.raft().membership().is_alone();
+        if is_alone && self.server.users.has_unstored_password() {
+            discovery::store_password(&mut self.turn(now, group).recorder().0);
+        }
+        self.server.users.is_password_changing =
+            !is_alone && self.server.discovery.password.is_changing();
     }
 
     /// Passes this turn's passwords to the hash thread. Before a wrong password is refused, starts

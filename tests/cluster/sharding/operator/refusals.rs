@@ -63,7 +63,10 @@ mod slow {
         let password = ["--password-file", file.path().to_str().unwrap()];
         let mut store = Store::launch(&[1], &[FAST, password].concat());
         store.client_flags = password.map(str::to_owned).into();
-        let mut group = Group::prepare(2, &FAST);
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&secret, "a secret of the peers").unwrap();
+        let secret = ["--cluster-secret-file", secret.path().to_str().unwrap()];
+        let mut group = Group::prepare(2, &[FAST, secret].concat());
         group.start_node_with(1, &password);
         group.start_node(2);
         store.push(group);

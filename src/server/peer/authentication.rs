@@ -1,0 +1,147 @@
+//! Chooses the secret with which peers authenticate.
+//!
+//! A cluster secret or required TLS decides alone. Without them, all peers are on this host, and a
+//! process of any user could ask for the data. So:
+//!
+//! - The hash of the password of `default` takes the place of the secret. A node tries the stored
+//!   one and its own, because the two differ while the password is being replaced.
+//! - A node accepts peers without a secret until its cluster has stored the password, so that nodes
+//!   can get the password one at a time. A node that has started empty has no reason for that.
+//! - If clients must authenticate and there is no such password, or it was revoked, a peer must
+//!   also run as the same user, which can read the data directory anyway.
+
+use std::fs;
+
+use kvorum_protocol::peer::{Introduction, Reason, Rejection, Secret};
+use mio::net::TcpStream;
+
+use crate::auth::Users;
+
+/// The secrets that this node offers and accepts.
+#[derive(Debug)]
+pub struct Authentication {
+    /// Whether a cluster secret or required TLS decides.
+    is_fixed: bool,
+    /// Whether the node has started without data.
+    is_new: bool,
+    /// Whether the node joins a cluster, which may have no password.
+    joins: bool,
+    /// The secrets in the order in which a dialer tries them; `None` stands for no secret.
+    choices: Vec<Option<Secret>>,
+    /// The choice that a peer has last accepted.
+    confirmed: usize,
+    needs_same_user: bool,
+    /// The generation of the users from which `choices` are.
+    generation: Option<u64>,
+}
+
+impl Authentication {
+    pub fn new(secret: Option<Secret>, requires_tls: bool, is_new: bool, joins: bool) -> Self {
+        Authentication {
+            is_fixed: secret.is_some() || requires_tls,
+            is_new,
+            joins,
+            choices: vec![secret],
+            confirmed: 0,
+            needs_same_user: false,
+            generation: None,
+        }
+    }
+
+    /// Replaces the cluster secret for new connections.
+    pub fn set_secret(&mut self, secret: Secret) {
+        self.choices = vec![Some(secret)];
+    }
+
+    /// Follows the changes of the passwords. Open connections stay.
+    #[inline]
+    pub fn follow(&mut self, users: &Users) {
+        if !self.is_fixed && self.generation != Some(users.generation()) {
+            self.choose(users);
+        }
+    }
+
+    #[cold]
+    fn choose(&mut self, users: &Users) {
+        self.generation = Some(users.generation());
+        let own = users.own_password().map(|it| &*it.hash);
+        let stored = users.stored_file_password();
+        let mut hashes = Vec::from_iter(stored.into_iter().chain(own));
+        hashes.dedup();
+        self.choices = hashes.iter().map(|hash| Secret::new(hash.as_bytes().to_vec())).collect();
+        self.confirmed = 0;
+        let is_valid = hashes.first().is_some_and(|hash| users.default_has_password(hash));
+        self.needs_same_user = !is_valid && !users.allows_anonymous() && users.generation() > 0;
+        let may_be_stored = stored.is_some() || users.generation() == 0;
+        if own.is_none() || !may_be_stored && (self.joins || !self.is_new) {
+            let is_likely = stored.is_none() && !self.is_new;
+            self.choices.insert(if is_likely { 0 } else { hashes.len() }, None);
+        }
+    }
+
+    /// Returns the secret for a dialer that was refused so many times.
+    pub(super) fn offered(&self, refusals: usize) -> Option<Secret> {
+        self.choices[refusals % self.choices.len()].clone()
+    }
+
+    /// Whether a dialer that was refused so many times has not tried all secrets yet.
+    pub(super) fn has_another(&self, refusals: usize) -> bool {
+        !refusals.is_multiple_of(self.choices.len())
+    }
+
+    /// Notes that a peer has accepted the [offered](Authentication::offered) secret.
+    pub(super) fn confirm(&mut self, refusals: usize) {
+        self.confirmed = refusals % self.choices.len();
+    }
+
+    /// Returns the secret that this node expects of a dialer.
+    pub(super) fn expected(&self) -> Option<Secret> {
+        self.choices[self.confirmed]
+            .clone()
+            .or_else(|| self.choices.iter().flatten().next().cloned())
+    }
+
+    /// Whether a dialer may have no secret.
+    pub(super) fn is_optional(&self) -> bool {
+        self.choices.iter().any(Option::is_none)
+    }
+
+    /// Refuses a peer of another user, if nothing else authenticates it.
+    pub(super) fn check_user(
+        &self,
+        theirs: &Introduction,
+        socket: &TcpStream,
+    ) -> Result<(), Rejection> {
+        if !self.needs_same_user {
+            return Ok(());
+        }
+        let own = rustix::process::geteuid().as_raw();
+        let Some(user) = owners_of_peer(socket).into_iter().find(|it| ![own, 0].contains(it))
+        else {
+            return Ok(());
+        };
+        let sentence = format!(
+            "node {} runs as the user {user} and node {} as the user {own}, and clients must \
+             authenticate; give all nodes the same --cluster-secret-file",
+            theirs.from, theirs.to
+        );
+        Err(Rejection { reason: Reason::Secret, sentence })
+    }
+}
+
+/// Returns the owners of the sockets on this host that have the ports of `socket` in reverse.
+fn owners_of_peer(socket: &TcpStream) -> Vec<u32> {
+    const ESTABLISHED: &str = "01";
+    let (Ok(own), Ok(peer)) = (socket.local_addr(), socket.peer_addr()) else { return Vec::new() };
+    let [own, peer] = [own, peer].map(|address| format!(":{:04X}", address.port()));
+    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/self/net/{name}")));
+    let owner = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+        [_, local, remote, ESTABLISHED, _, _, _, user, ..]
+            if local.ends_with(&peer) && remote.ends_with(&own) =>
+        {
+            user.parse().ok()
+        }
+        _ => None,
+    };
+    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(owner).collect()
+}
