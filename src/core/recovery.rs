@@ -39,6 +39,8 @@ pub struct Recovery {
     pub(super) voted_for: Option<NodeId>,
     /// The dirty flag that the start has found.
     pub flag: DirtyFlag,
+    /// Whether the files are a copy that may lack entries.
+    pub(super) is_copy: bool,
     /// The node that owns the log.
     own: Option<NodeId>,
     /// Member lists by entry index: the last one known to be committed, and all later ones.
@@ -88,6 +90,7 @@ impl Recovery {
             term: Term(0),
             voted_for: None,
             flag: DirtyFlag::default(),
+            is_copy: false,
             own: None,
             lists: Vec::new(),
             was_always_alone: true,
@@ -129,6 +132,7 @@ impl Recovery {
             term: Term(0),
             voted_for: None,
             flag: DirtyFlag::default(),
+            is_copy: false,
             own: None,
             lists: vec![(members_index, members)],
             was_always_alone: false,
@@ -156,6 +160,7 @@ impl Recovery {
         let is_possible = self.state.metadata.rules().commits_unsynced && !is_unused;
         if is_possible {
             self.flag = DirtyFlag { level: Level::Relaxed, is_certain: false };
+            self.is_copy = true;
         }
         is_possible
     }

@@ -91,7 +91,7 @@ mod slow {
         // Without a leader, the node checks against its local state.
         let other = 6 - leader - follower;
         [leader, other].into_iter().for_each(|id| cluster.kill(id));
-        assert!(one(&mut client, &["AUTH", "ada", "also wrong"]).starts_with("-WRONGPASS "));
+        assert!(one(&mut client, &["AUTH", "ada", "also wrong"]).starts_with("-TRYAGAIN "));
         assert_eq!(one(&mut client, &["AUTH", "ada", "secret"]), "+OK ");
     }
 

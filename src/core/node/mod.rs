@@ -114,6 +114,9 @@ impl Node {
             probe: health::Probe::default(),
             replicated: ReplicatedState::new(config, raft, recovery.state, recovered_version),
         };
+        if recovery.is_copy {
+            node.shards.note_copy(term);
+        }
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
         if node.raft().log().claim().index == LogIndex(0) && !node.config().joins {
             node.bootstrap();

@@ -9,6 +9,7 @@
 //! It lacks the store's secret and cannot authenticate them, so a node with data ignores them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::generation;
@@ -89,6 +90,10 @@ pub(super) struct Findings {
     /// The term in which this node was the root's leader without the users of another group. Its
     /// log may pass their index later.
     short_in: Option<Term>,
+    /// The term of this node's files, if they are a copy and its log has had no gap since.
+    copied_in: Option<Term>,
+    /// The indexes of that gap, whose entries no copy had. Another group may have their users.
+    lost_entries: Range<u64>,
     /// This node is not sharded, but a store expects one of its groups here.
     is_lost: bool,
     /// This node was started for a group of a store, so it serves no key while it is not sharded.
@@ -197,11 +202,24 @@ impl Shards {
         }
     }
 
+    /// Reports that this node's files are a copy from a term.
+    pub(crate) fn note_copy(&mut self, term: Term) {
+        self.findings.copied_in = Some(term);
+    }
+
+    /// Reports that the log skips indexes in a term.
+    pub(crate) fn note_gap(&mut self, term: Term, skipped: Range<LogIndex>) {
+        if self.findings.copied_in.take_if(|copied| *copied < term).is_some() {
+            self.findings.lost_entries = skipped.start.0..skipped.end.0;
+        }
+    }
+
     /// Whether this node of the root lacks entries whose users another group has.
     #[inline]
     fn lacks_users(&self, replicated: &ReplicatedState) -> bool {
         let Evidence { users_store: store, users_version, old_users, .. } = self.findings.evidence;
         (replicated.applied().0 < users_version
+            || self.findings.lost_entries.contains(&users_version)
             || old_users.is_some_and(|it| it == replicated.users_print())
             || self.findings.short_in == Some(replicated.raft.term()))
             && replicated.state.store.slots.record().is_some_and(|record| record.map.store == store)
