@@ -293,6 +293,12 @@ rules! {
         scripts_drop_expired_keys,
         /// A transaction that starts with `PIPELINE` is an ordinary one.
         retires_pipelines,
+        /// Listings omit the keys and indexes that their user may not read, and a user that is
+        /// limited to databases may subscribe to patterns that overlap its channels.
+        hides_names,
+        /// `FLUSHDB`, `FLUSHALL` and `SWAPDB` need write permission for all keys, or a rule that
+        /// names them.
+        guards_flushes,
         /// A leader sends its log time to the other members.
         shares_log_time,
         /// An entry can set log time back, after a wrong clock.
@@ -366,7 +372,8 @@ pub fn features_above(held: u16) -> String {
         ),
         (
             RELEASE_0_1_6,
-            "the full check of WATCH for a missing key, the expiry of a key that a script stores \
+            "key patterns for SCAN, KEYS and RANDOMKEY in scripts and transactions that write, \
+             the full check of WATCH for a missing key, the expiry of a key that a script stores \
              with a past time, the leader's time at all members, the return to a corrected clock, \
              the replicated --password-file",
         ),

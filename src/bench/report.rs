@@ -252,7 +252,7 @@ impl fmt::Display for Report<'_> {
             writeln!(f, "{open} of the errors are writes that may have been applied")?;
         }
         if let Some(error) = self.measurement.recorder.first_error() {
-            writeln!(f, "first error: {error}")?;
+            writeln!(f, "first error: {}", kvorum_protocol::text::Escaped(error.as_bytes()))?;
         }
         self.timeline().map_or(Ok(()), |timeline| write_timeline(f, timeline))
     }

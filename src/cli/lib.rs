@@ -15,6 +15,7 @@ mod confirmation;
 mod demo;
 mod downloads;
 mod error;
+mod escaping;
 mod list;
 mod lock;
 mod machine;

@@ -1,7 +1,7 @@
 //! The output that commands share: JSON, tables, progress and warnings.
 
 use std::fmt::{Arguments, Display};
-use std::io::{self, BufWriter, StdoutLock, Write};
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use kvorum_client::Value;
 
-use crate::Error;
+use crate::{Error, escaping};
 
 /// Standard output, for the result of a command. If the reader has closed the pipe, the output is
 /// discarded and the command goes on, so that its exit code still reports its work.
@@ -18,7 +18,7 @@ pub(super) struct Stdout;
 
 impl Stdout {
     pub(super) fn write_all(&self, bytes: &[u8]) -> Result<(), Error> {
-        let mut out = io::stdout().lock();
+        let mut out = escaping::stdout();
         match out.write_all(bytes).and_then(|()| out.flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::Output(error)),
             _ => Ok(()),
@@ -33,11 +33,11 @@ impl Stdout {
 
 /// Buffered standard output of any length, for a command that changes and checks nothing. If the
 /// reader has closed the pipe, the command ends with [`Error::ListingClosed`].
-pub(super) struct Listing(pub BufWriter<StdoutLock<'static>>);
+pub(super) struct Listing(pub escaping::Out);
 
 impl Listing {
     pub(super) fn new() -> Listing {
-        Listing(BufWriter::new(io::stdout().lock()))
+        Listing(escaping::stdout())
     }
 
     pub(super) fn write_all(&mut self, bytes: &[u8]) -> Result<(), Error> {
@@ -174,7 +174,7 @@ impl Progress {
 
 /// Prints a line on standard error, unless that is closed.
 pub(super) fn note(line: impl Display) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(escaping::stderr(), "{line}");
 }
 
 /// Like [`note`], with the program's name before the line.

@@ -71,12 +71,18 @@ pub(super) struct AddFlags {
     #[arg(long, value_name = "N",
           value_parser = clap::value_parser!(u8).range(0..=i64::from(DATABASES - 1)))]
     database: Vec<u8>,
+    /// Allow the pub/sub channels that match this pattern; repeatable
+    ///
+    /// Without this flag, a user with --read, --write or --service has no channels, and a user with
+    /// only --database has those of its keyspace notifications.
+    #[arg(long, value_name = "PATTERN")]
+    channel: Vec<String>,
     /// Allow registering the Consul services whose names match this pattern; repeatable
     #[arg(long, value_name = "PATTERN", value_delimiter = ',',
           value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Vec<String>,
     /// Allow all commands on all keys and channels
-    #[arg(long, conflicts_with_all = ["read", "write", "database", "service"])]
+    #[arg(long, conflicts_with_all = ["read", "write", "database", "channel", "service"])]
     admin: bool,
     /// File that contains the new user's password [default: prompt for it]
     #[arg(long, value_name = "FILE")]
@@ -180,15 +186,20 @@ fn permissions(flags: &AddFlags) -> Vec<String> {
     let keys = keys.chain(flags.write.iter().map(|pattern| format!("~{pattern}")));
     let mut rules: Vec<String> = keys.collect();
     if !has_patterns {
-        // Keyspace notifications reveal key names, so all channels require access to all keys.
-        rules.extend(["~*", "&*"].map(Into::into));
+        rules.push("~*".into());
+        let notifications = |it| [format!("&__keyspace@{it}__:*"), format!("&__keyevent@{it}__:*")];
+        rules.extend(flags.database.iter().flat_map(notifications));
+    }
+    rules.extend(flags.channel.iter().map(|pattern| format!("&{pattern}")));
+    if !has_patterns && flags.database.is_empty() && flags.channel.is_empty() {
+        rules.push("&*".into());
     }
     rules.push("+@all".into());
     if has_patterns && flags.write.is_empty() {
         rules.push("-@write".into());
     }
     rules.extend(NOT_ADMIN.map(Into::into));
-    if !flags.write.is_empty() {
+    if has_patterns {
         rules.extend(NOT_SHARED.map(Into::into));
     }
     if !flags.database.is_empty() {

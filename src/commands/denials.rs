@@ -95,11 +95,18 @@ impl Denials {
         self.entries.clear();
     }
 
-    /// The reply to `ACL LOG`: the newest `count`.
-    pub(crate) fn print(&self, count: usize, wall_ms: u64, reply: &mut Reply<'_>) {
-        let count = count.min(self.entries.len());
-        reply.array(count);
-        for entry in self.entries.iter().take(count) {
+    /// The reply to `ACL LOG`: the newest `count` of the users that are shown.
+    pub(crate) fn print(
+        &self,
+        count: usize,
+        wall_ms: u64,
+        is_shown: impl Fn(&str) -> bool,
+        reply: &mut Reply<'_>,
+    ) {
+        let entries =
+            Vec::from_iter(self.entries.iter().filter(|it| is_shown(&it.user)).take(count));
+        reply.array(entries.len());
+        for entry in entries {
             reply.map(7);
             reply.bulk(b"count");
             reply.unsigned(entry.count);

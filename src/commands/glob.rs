@@ -13,6 +13,15 @@ pub(crate) fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Like `matches`, but compares bytes after applying `fold`.
+/// Whether two patterns agree up to the first special character of either.
+pub(crate) fn may_overlap(one: &[u8], other: &[u8]) -> bool {
+    let is_literal = |byte: &u8| !b"*?[\\".contains(byte);
+    let pairs = one.iter().zip(other);
+    pairs
+        .take_while(|(one, other)| is_literal(one) && is_literal(other))
+        .all(|(one, other)| one == other)
+}
+
 fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let (mut pattern, mut text) = (pattern, text);
     // The pattern after the last star, and the text that the star has not consumed yet.

@@ -65,7 +65,7 @@ pub use admin::publish::is_subscription;
 pub use admin::records::Record;
 pub use classify::blocking::{Pop, blocking_of, each_push};
 pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
-pub use classify::observed::{AuditClass, Observed};
+pub use classify::observed::{AuditClass, Observed, would_log_password};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
 pub use classify::replies::Returned;

@@ -248,7 +248,11 @@ pub fn run_transaction(
         let (arguments, start) = (args.load(call), out.len());
         let row = resolve_in(arguments, keys.cluster_version());
         let role = row.as_ref().map_or_else(|_| role_of(arguments.get(0)), |row| row.about.role);
-        let limit = if role == Role::Scans { start + scan_capacity } else { end };
+        let is_scan = match row {
+            Ok(row) if row.name == "acl|run_list" => role_of(arguments.get(3)) == Role::Scans,
+            _ => role == Role::Scans,
+        };
+        let limit = if is_scan { start + scan_capacity } else { end };
         answer(out, limit, |reply| {
             let row = row?;
             // All later commands fail too, or one could delete the source of a failed copy.
@@ -259,7 +263,7 @@ pub fn run_transaction(
             }
             run_handler(row.run.state(), keys, arguments, reply)
         });
-        if role == Role::Scans {
+        if is_scan {
             scan_capacity = scan_capacity.saturating_sub(out.len() - start);
             end += out.len() - start;
         }

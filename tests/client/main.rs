@@ -7,6 +7,7 @@ mod bench;
 mod cli;
 mod databases;
 mod demo;
+mod escaping;
 mod habits;
 mod library;
 mod list;

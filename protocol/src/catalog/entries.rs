@@ -15,6 +15,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("load", 2, Read, false, 2, &[]),
         entry("log", -2, Read, false, 2, &[]),
         entry("run", -5, Write, true, 2, &[]),
+        entry("run_list", -4, Read, false, 12, &[]),
         entry("run_ro", -5, Read, false, 2, &[]),
         entry("save", 2, Read, false, 2, &[]),
         entry("setuser", -3, WriteAlone, false, 2, &[]),

@@ -368,7 +368,10 @@ impl Output<'_> {
     /// Writes the bytes of this many pairs.
     pub(super) fn write(&mut self, bytes: &[u8], pairs: u64) -> Result<(), Error> {
         match &mut self.sink {
-            Sink::Standard => io::stdout().write_all(bytes).map_err(Error::Output)?,
+            Sink::Standard => {
+                let mut out = crate::escaping::stdout();
+                out.write_all(bytes).and_then(|()| out.flush()).map_err(Error::Output)?;
+            }
             Sink::File(file) => file.write(bytes)?,
             Sink::Upload(upload) => upload.write(bytes, &mut || {}).map_err(BackupError::Bucket)?,
         }

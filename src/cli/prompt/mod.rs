@@ -27,7 +27,8 @@ use rustyline::error::ReadlineError;
 use serde_json::json;
 
 use crate::address::parse_database;
-use crate::output::{Stdout, counted, note};
+use crate::escaping::{self, printable};
+use crate::output::{Stdout, counted};
 use crate::servers::{ClientError, KeyFlags};
 use crate::{Error, output};
 use editor::{Entered, LineEditor};
@@ -119,7 +120,7 @@ impl Prompt {
         self.link.interrupt.install().map_err(Error::Terminal)?;
         let mut editor = LineEditor::new(style).map_err(terminal)?;
         if let Err(failure) = self.link.ask(&Request::Ping) {
-            println!("{}", style.reply(&failure.to_string()));
+            println!("{}", style.reply(&printable(failure.to_string().as_bytes())));
         } else {
             println!("{}", style.dim("HELP lists the commands, TAB completes them, Ctrl-D exits"));
         }
@@ -139,10 +140,9 @@ impl Prompt {
                 match self.execute_redis_line(line.as_bytes()) {
                     Output::Quit => return Ok(()),
                     Output::Help => print!("{}", words::help()),
-                    Output::Text(text) => print!("{text}"),
+                    Output::Text(text) => print!("{}", printable(text.as_bytes())),
                     Output::Reply(reply) => {
-                        let reply = escape_controls(reply);
-                        let reply = String::from_utf8_lossy(&reply);
+                        let reply = printable(&escape_controls(reply));
                         println!("{}", style.reply(reply.trim_end_matches('\n')));
                     }
                 }
@@ -157,7 +157,7 @@ impl Prompt {
         if let Err(failure) = self.link.ask(&Request::Ping) {
             return Err(Error::NotConnected(failure.to_string()));
         }
-        let (stdin, mut out) = (io::stdin().lock(), io::stdout().lock());
+        let (stdin, mut out) = (io::stdin().lock(), escaping::stdout());
         let is_file = fstat(&stdin).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
         // Detecting the encoding would delay a short first line that is typed.
         let mut input: Box<dyn BufRead> = match stdin.is_terminal() {
@@ -367,7 +367,7 @@ impl Prompt {
     }
 
     fn notify(&self, notice: &str) {
-        note(self.style.dim(notice));
+        let _ = writeln!(io::stderr(), "{}", self.style.dim(&printable(notice.as_bytes())));
     }
 
     fn reject(&mut self, reason: &str) -> Output {

@@ -16,6 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Error;
+use crate::escaping::printable;
 use crate::output::Stdout;
 use crate::servers::{ClientError, ClientFlags};
 use frame::{Size, draw};
@@ -154,7 +155,10 @@ impl Screen {
     /// The terminal is gone.
     pub fn show(&self, lines: &[String]) -> io::Result<()> {
         // Overwrite instead of clearing first, which would flicker.
-        write(&format!("\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\r\n")))
+        write(&format!(
+            "\x1b[H{}\x1b[K\x1b[J",
+            printable(lines.join("\n").as_bytes()).replace('\n', "\x1b[K\r\n")
+        ))
     }
 }
 

@@ -2,7 +2,7 @@
 //! the names of commands and keys, and never values or passwords.
 
 use std::ffi::OsString;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
@@ -20,9 +20,9 @@ use kvorum_storage::wal::catalog_names;
 use serde_json::{Value, json};
 
 use super::{TIME_HELP, line_of, open_catalog, parse_time};
-use crate::Error;
 use crate::downloads::Downloads;
 use crate::output::{JsonFlag, warn};
+use crate::{Error, escaping};
 
 /// The most keys printed per command.
 const KEYS_SHOWN_MAX: usize = 8;
@@ -210,7 +210,7 @@ struct Search<'a> {
     flags: &'a FindFlags,
     /// The points that can be restored.
     coverage: Vec<Coverage>,
-    out: BufWriter<io::StdoutLock<'static>>,
+    out: escaping::Out,
     has_found: bool,
     /// Whether the state before a match cannot be restored.
     has_uncovered: bool,
@@ -296,7 +296,7 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
     let mut search = Search {
         flags,
         coverage: catalog.coverage(),
-        out: BufWriter::new(io::stdout().lock()),
+        out: escaping::stdout(),
         has_found: false,
         has_uncovered: false,
     };

@@ -49,9 +49,13 @@ const PAIRS: &[Argument] = &[many(argument(
     Kind::Block(&[argument("parameter", Kind::String), argument("value", Kind::String)]),
 ))];
 
-/// The settings of Redis and Valkey that hold a password.
-const PASSWORDS: &[&str] =
-    &["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+/// Any value may be a password under a misspelled name. Beside a setting such as `requirepass` or
+/// `masterauth`, so may a name, if the arguments are swapped or the password has spaces.
+fn secrets(args: Arguments<'_>) -> Option<Secrets> {
+    let patterns = [b"*pass*", b"*auth*"];
+    let is_about_password = |word| patterns.iter().any(|it| glob::matches_ignore_case(*it, word));
+    Some(if args.from(2).any(is_about_password) { Secrets::From(2) } else { Secrets::Values })
+}
 
 const SUBCOMMANDS: &[CommandSpec] = &[
     row("config|get", -3, Handler::Barrier(get), ADMIN)
@@ -62,7 +66,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .arguments(&[many(argument("parameter", Kind::Pattern))]),
     row("config|set", -4, Handler::Barrier(set), ADMIN)
         .summary("Changes replicated settings, or those of this node until it restarts.")
-        .secrets(Secrets::After { words: PASSWORDS, count: 1 })
+        .secrets(Secrets::Of(secrets))
         .targets(Targets::PairNames)
         .since("2.0.0")
         .complexity("O(N) where N is the number of settings")

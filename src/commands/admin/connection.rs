@@ -88,14 +88,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                 optional(token("SETNAME", "clientname", Kind::String)),
             ]),
         ))])
-        .secrets(Secrets::After { words: &["AUTH"], count: 2 }),
+        .secrets(Secrets::Of(secrets_of_hello)),
     row("auth", -2, Handler::Barrier(auth), FOR_ALL)
         .summary("Authenticates the connection.")
         .arguments(&[
             optional(argument("username", Kind::String)),
             argument("password", Kind::String),
         ])
-        .secrets(Secrets::All),
+        .secrets(Secrets::From(1)),
     row("quit", -1, Handler::Barrier(quit), ALWAYS_ALLOWED)
         .summary("Closes the connection after all replies are sent."),
     row("reset", 1, Handler::Barrier(reset), ALWAYS_ALLOWED)
@@ -204,6 +204,16 @@ fn read_hello(args: Arguments<'_>, mut version: Version) -> Result<Hello<'_>, Co
         }
     }
     Ok(Hello { version, credentials, name })
+}
+
+/// In an invalid `HELLO`, any argument may be the password.
+fn secrets_of_hello(args: Arguments<'_>) -> Option<Secrets> {
+    if read_hello(args, Version::Resp2).is_err() {
+        return Some(Secrets::From(1));
+    }
+    let user = 1 + args.from(0).position(|word| is(word, "AUTH"))?;
+    let ends_with_name = args.len() == user + 4 && is(args.get(user + 2), "SETNAME");
+    Some(if ends_with_name { Secrets::Pair(user) } else { Secrets::From(user) })
 }
 
 /// Changes nothing unless all arguments are valid and authentication succeeds.

@@ -152,6 +152,7 @@ fn commandlog_get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Chec
 }
 
 fn put_entries(count: usize, kind: LogKind, context: &mut CommandContext<'_>) {
+    let users = &context.facts.users;
     let (entries, reply) = (&context.facts.slow_log[kind].entries, &mut context.reply);
     reply.array(count.min(entries.len()));
     for entry in entries.iter().take(count) {
@@ -159,10 +160,16 @@ fn put_entries(count: usize, kind: LogKind, context: &mut CommandContext<'_>) {
         reply.unsigned(entry.id);
         reply.unsigned(entry.unix_time_s);
         reply.unsigned(entry.value);
-        reply.array(entry.arguments.len());
-        entry.arguments.iter().for_each(|argument| reply.bulk(argument));
-        reply.bulk(entry.address.as_bytes());
-        reply.bulk(entry.name.as_bytes());
+        // Any argument can contain the name of a key.
+        let words = match users.may_read_all {
+            true => &entry.arguments,
+            false => &(users.readable_words)(&entry.arguments),
+        };
+        reply.array(words.len());
+        words.iter().for_each(|word| reply.bulk(word));
+        for text in [&entry.address, &entry.name] {
+            reply.bulk(if users.sees_others { text.as_bytes() } else { b"" });
+        }
     }
 }
 

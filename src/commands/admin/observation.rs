@@ -29,6 +29,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 ];
 
 fn monitor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    if !context.facts.users.may_read_all {
+        return Err(CommandError::Words(
+            "NOPERM MONITOR shows all keys and values; the user needs the rule %R~*",
+        ));
+    }
     context.session.begin_to_monitor();
     context.after = After::Effect(ServerEffect::Monitor);
     context.reply.simple("OK");
@@ -53,8 +58,9 @@ fn hot_keys(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
         2 => usize::try_from(integer(args.get(1))?).map_err(|_| CommandError::Syntax)?,
         _ => return Err(CommandError::WrongArity("hotkeys")),
     };
-    let hottest =
+    let mut hottest =
         context.facts.hot_keys.hottest(Duration::from_secs(context.facts.server.uptime_s));
+    hottest.retain(|hot| (context.facts.users.may_read)(hot.database, hot.key));
     context.reply.array(hottest.len().min(count));
     for hot in hottest.iter().take(count) {
         context.reply.array(3);

@@ -78,7 +78,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ],
             since: "2.6.0",
             group: "generic",
-            secrets: Some(Secrets::From(6)),
+            secrets: Some(Secrets::From(1)),
             ..ADMIN
         },
     ),

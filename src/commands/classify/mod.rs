@@ -65,6 +65,7 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
         CommandNumber::of_call(call).row().is_some_and(|row| {
             matches!(row.about.reach, Reach::Also(Target::AllKeys | Target::Flush))
                 || row.has(Flag::RunsScript)
+                || row.about.role == Role::RunsAsUser
         })
     })
 }

@@ -1,7 +1,7 @@
 //! The view of a command for the slow log, `MONITOR` and the audit log. Passwords are always
 //! redacted.
 
-use kvorum_protocol::command::{Command, Op};
+use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Args, Arguments};
 
@@ -37,6 +37,7 @@ pub enum AuditClass {
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
     is: Is,
+    secrets: Option<Secrets>,
     args: Arguments<'a>,
 }
 
@@ -52,13 +53,17 @@ impl<'a> Observed<'a> {
     /// The command in `args`, which has at least a name.
     #[must_use]
     pub fn new(args: Arguments<'a>) -> Observed<'a> {
-        Observed { is: resolve(args).map_or(Is::Unknown, Is::Command), args }
+        match resolve(args) {
+            Ok(row) => Observed { is: Is::Command(row), secrets: row.secrets_in(args), args },
+            // Any word may be a password: the command may be a mistyped `AUTH`, or lack its name.
+            Err(_) => Observed { is: Is::Unknown, secrets: Some(Secrets::From(0)), args },
+        }
     }
 
     /// Describes a request of another protocol that has no RESP equivalent.
     #[must_use]
     pub fn verb(name: &'static str, deed: AuditClass, args: Arguments<'a>) -> Observed<'a> {
-        Observed { is: Is::Verb(name, deed), args }
+        Observed { is: Is::Verb(name, deed), secrets: None, args }
     }
 
     fn row(&self) -> Option<&'static CommandSpec> {
@@ -110,16 +115,18 @@ impl<'a> Observed<'a> {
         keys.map(|(at, _)| self.args.get(at)).collect()
     }
 
-    /// Returns the command's targets: keys, or names of users, settings and members. Never values.
+    /// Returns the command's targets: keys, or names of users, settings and members. The target of
+    /// a [login](AuditClass::Login) may be shown only if such a user exists.
     #[must_use]
     pub fn names(&self) -> Vec<&'a [u8]> {
         let args = self.args;
         match self.is {
             Is::Command(row) => match (row.about.targets, self.first_secret()) {
+                (Targets::PairNames | Targets::First, Some(2)) => Vec::new(),
                 (Targets::PairNames, _) => args.pairs_from(2).map(|(name, _)| name).collect(),
                 (Targets::First, _) => vec![args.get(2)],
                 (Targets::All, _) => args.from(2).collect(),
-                // The user, where there are a user and a password.
+                // The user, or the password if the two are swapped.
                 (Targets::Keys, Some(at)) if at + 1 < args.len() && self.is_secret(at + 1) => {
                     vec![args.get(at)]
                 }
@@ -139,13 +146,12 @@ impl<'a> Observed<'a> {
     }
 
     fn is_secret(&self, at: usize) -> bool {
-        match self.row().and_then(|row| row.about.secrets) {
+        match self.secrets {
             None => false,
-            Some(Secrets::All) => at > 0,
             Some(Secrets::From(first)) => at >= first,
-            Some(Secrets::After { words, count }) => (at.saturating_sub(count)..at).any(|before| {
-                before > 0 && words.iter().any(|word| is(self.args.get(before), word))
-            }),
+            Some(Secrets::Pair(first)) => at == first || at == first + 1,
+            Some(Secrets::Values) => at > 2 && at % 2 == 1,
+            Some(Secrets::Of(_)) => true,
         }
     }
 
@@ -173,6 +179,25 @@ impl<'a> Observed<'a> {
             }
             out.push(b'"');
         }
+    }
+}
+
+/// Whether a write would store a password in the log, with a command that cannot run there.
+#[inline]
+#[must_use]
+pub fn would_log_password(op: &Op<'_>) -> bool {
+    let has_password = |call: Call<'_>| {
+        let name = call.iter().next().unwrap_or_default();
+        ["acl", "auth", "config", "hello", "migrate", "sentinel"].iter().any(|it| is(name, it)) && {
+            let mut args = Args::new();
+            let args = args.load(call);
+            resolve(args).ok().is_none_or(|row| row.has_stray_secrets(args))
+        }
+    };
+    match *op {
+        Op::Call(call) => has_password(call),
+        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(has_password),
+        _ => false,
     }
 }
 
@@ -329,9 +354,6 @@ impl SlowLog {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::command::Call;
-    use kvorum_protocol::resp::Args;
-
     use super::*;
 
     fn observe<R>(words: &[&[u8]], run_read: impl FnOnce(Observed<'_>) -> R) -> R {
@@ -372,7 +394,10 @@ mod tests {
     fn the_passwords_of_settings_are_redacted() {
         let words: [&[u8]; 6] = [b"CONFIG", b"SET", b"MasterAuth", b"pw", b"hz", b"1"];
         let shown = observe(&words, |seen| seen.arguments().collect::<Vec<_>>().join(&b' '));
-        assert_eq!(shown, b"CONFIG SET MasterAuth (redacted) hz 1");
+        assert_eq!(shown, b"CONFIG SET (redacted) (redacted) (redacted) (redacted)");
+        let words: [&[u8]; 4] = [b"CONFIG", b"SET", b"requirpas", b"pw"];
+        let shown = observe(&words, |seen| seen.arguments().collect::<Vec<_>>().join(&b' '));
+        assert_eq!(shown, b"CONFIG SET requirpas (redacted)");
     }
 
     #[test]

@@ -195,7 +195,9 @@ impl ConnectionState {
 
     // Push messages
 
-    pub(crate) fn is_monitor(&self) -> bool {
+    /// Whether the connection receives the output of `MONITOR`.
+    #[must_use]
+    pub fn is_monitor(&self) -> bool {
         self.is_monitor
     }
 

@@ -1,14 +1,18 @@
 //! Commands on whole databases, and commands that move keys between them.
 
+use std::borrow::Cow;
+
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
+use super::collection::charge;
 use super::keys::{READ, check_headroom, copied};
 use crate::command_error::{Checked, CommandError};
 use crate::glob;
-use crate::keyspace::{Keyspace, KeyspaceMut, Target};
+use crate::key_order::position;
+use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::{Growth, Reach, Role, ScriptWork};
@@ -46,14 +50,21 @@ pub(super) const COUNT: Argument = optional(token("COUNT", "count", Kind::Intege
 pub(super) const SCAN_COMPLEXITY: &str = "O(1) for every call; O(N) for all of them";
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    row("keys", 2, Handler::Read(keys_like), READ_SLOW)
-        .summary("Returns all keys that match a pattern.")
-        .reach(Reach::Also(Target::AllKeys))
-        .script_work(ScriptWork::AllKeys)
-        .categories(&["@keyspace", "@read", "@slow", "@dangerous"])
-        .complexity("O(N) where N is the number of keys")
-        .arguments(&[PATTERN]),
-    row("scan", -2, Handler::Read(scan), READ_SLOW)
+    row(
+        "keys",
+        2,
+        Handler::Read(|args, keys, reply| keys_like(None, args, keys, reply)),
+        READ_SLOW,
+    )
+    .listing(keys_like)
+    .summary("Returns all keys that match a pattern.")
+    .reach(Reach::Also(Target::AllKeys))
+    .script_work(ScriptWork::AllKeys)
+    .categories(&["@keyspace", "@read", "@slow", "@dangerous"])
+    .complexity("O(N) where N is the number of keys")
+    .arguments(&[PATTERN]),
+    row("scan", -2, Handler::Read(|args, keys, reply| scan(None, args, keys, reply)), READ_SLOW)
+        .listing(scan)
         .summary("Returns some keys and a cursor for the next ones.")
         .reach(Reach::Also(Target::AllKeys))
         .script_work(ScriptWork::Scan)
@@ -61,10 +72,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("2.8.0")
         .complexity(SCAN_COMPLEXITY)
         .arguments(&[CURSOR, MATCH, COUNT, optional(token("TYPE", "type", Kind::String))]),
-    row("randomkey", 1, Handler::Read(randomkey), READ_SLOW)
-        .summary("Returns a random key.")
-        .reach(Reach::Also(Target::AllKeys))
-        .script_work(ScriptWork::RandomKey),
+    row(
+        "randomkey",
+        1,
+        Handler::Read(|args, keys, reply| randomkey(None, args, keys, reply)),
+        READ_SLOW,
+    )
+    .listing(randomkey)
+    .summary("Returns a random key.")
+    .reach(Reach::Also(Target::AllKeys))
+    .script_work(ScriptWork::RandomKey),
     row("dbsize", 1, Handler::Read(dbsize), READ_SLOW)
         .summary("Returns the number of keys.")
         .reach(Reach::Also(Target::AllKeys))
@@ -91,10 +108,20 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[argument("index1", Kind::Integer), argument("index2", Kind::Integer)]),
 ];
 
-fn keys_like(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+fn is_visible(user: Option<&dyn Permissions>, keys: &dyn Keyspace, key: &[u8]) -> bool {
+    user.is_none_or(|user| user.may_read(keys.database(), key))
+}
+
+fn keys_like(
+    user: Option<&dyn Permissions>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
     let pattern = args.get(1);
     let mut found = Found::default();
-    keys.each_matching(&mut |key| is_matched(pattern, key, reply), &mut |key| found.push(key));
+    let mut is_listed = |key: &[u8]| is_visible(user, keys, key) && is_matched(pattern, key, reply);
+    keys.each_matching(&mut is_listed, &mut |key| found.push(key));
     keys.count_work(found.printed.len());
     found.put(reply);
     Ok(())
@@ -171,12 +198,18 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-fn scan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+fn scan(
+    user: Option<&dyn Permissions>,
+    args: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
     let cursor = cursor(args.get(1))?;
     let ScanOptions { pattern, count, kind, .. } = ScanOptions::parse(args.from(2), Scanned::Keys)?;
     let mut found = Found::default();
     let next = keys.scan(cursor, count, &mut |key, item| {
         if kind.is_none_or(|kind| is(kind, item.value.type_name()))
+            && is_visible(user, keys, key)
             && is_matched(pattern, key, reply)
         {
             found.push(key);
@@ -208,12 +241,51 @@ pub(super) fn cursor(word: &[u8]) -> Result<u64, CommandError<'static>> {
     Ok(if is_negative { number.wrapping_neg() } else { number })
 }
 
-fn randomkey(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    match keys.any() {
+fn randomkey(
+    user: Option<&dyn Permissions>,
+    _: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let key = match keys.any() {
+        Some(key) if !is_visible(user, keys, &key) => {
+            visible_key(user, keys, reply)?.map(Cow::Owned)
+        }
+        key => key,
+    };
+    match key {
         Some(key) => reply.bulk(&key),
         None => reply.null(),
     }
     Ok(())
+}
+
+/// Returns a random key that the user may read. Visits all keys only if further draws find none.
+fn visible_key(
+    user: Option<&dyn Permissions>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked<Option<Vec<u8>>> {
+    /// A draw costs about as much as a visit of this many keys.
+    const DRAW_KEYS: usize = 64;
+    const DRAWS_MAX: usize = 4096;
+    let count = keys.count(keys.database()).keys;
+    for _ in 0..DRAWS_MAX.min(count / DRAW_KEYS) {
+        charge(reply, DRAW_KEYS, 0)?;
+        if let Some(key) = keys.any().filter(|key| is_visible(user, keys, key)) {
+            return Ok(Some(key.into_owned()));
+        }
+    }
+    charge(reply, count, 0)?;
+    // The least rank does not depend on the order of the visits, which differs between nodes.
+    let (salt, mut least) = (keys.random(), None::<(u64, Vec<u8>)>);
+    keys.each_matching(&mut |key| is_visible(user, keys, key), &mut |key| {
+        let rank = position(key) ^ salt;
+        if least.as_ref().is_none_or(|(other, name)| (rank, key) < (*other, name)) {
+            least = Some((rank, key.to_vec()));
+        }
+    });
+    Ok(least.map(|(_, key)| key))
 }
 
 fn dbsize(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {

@@ -10,7 +10,7 @@ use kvorum_search::{Catalog, Definition, Deletion, Deletions, Error, Result, Sch
 
 use super::keys::delete_one;
 use crate::command_error::{Checked, CommandError, SEARCH_IN_WRITE};
-use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, within};
 use crate::spec::flag::Flag::{Admin, DenyOom, NoScript, ReadOnly, Write};
 use crate::spec::traits::{Growth, Role};
 use crate::spec::{
@@ -118,10 +118,18 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the definition, the size and the progress of an index.")
         .complexity("O(N) where N is the number of fields")
         .arguments(&[INDEX]),
-    row("ft._list", 1, Handler::Read(list), READ).summary("Lists the indexes."),
-    row("ft._definitions", 1, Handler::Read(definitions), READ)
-        .summary("Returns the commands that recreate all indexes and aliases.")
-        .categories(&["@read", "@search", "@slow", "@dangerous"]),
+    row("ft._list", 1, Handler::Read(|args, keys, reply| list(None, args, keys, reply)), READ)
+        .listing(list)
+        .summary("Lists the indexes."),
+    row(
+        "ft._definitions",
+        1,
+        Handler::Read(|args, keys, reply| definitions(None, args, keys, reply)),
+        READ,
+    )
+    .listing(definitions)
+    .summary("Returns the commands that recreate all indexes and aliases.")
+    .categories(&["@read", "@search", "@slow", "@dangerous"]),
     row("ft.create", -5, DEFINE, CREATE).summary("Creates an index of hashes or JSON documents."),
     row("ft.alter", -6, DEFINE, ALTER).summary("Adds fields to an index."),
     row("ft.dropindex", -2, DEFINE, DROP_INDEX).summary("Deletes an index."),
@@ -307,17 +315,37 @@ pub(crate) fn has_index(keys: &dyn Keyspace, name: &[u8]) -> bool {
     Catalog::decode(&record(keys)).position(name).is_some()
 }
 
-fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+/// Decodes the indexes whose keys the user may read.
+fn visible<'a>(user: Option<&dyn Permissions>, record: &'a [u8]) -> Catalog<'a> {
+    let mut catalog = Catalog::decode(record);
+    if let Some(user) = user {
+        let is_visible = |schema: Schema| user.may_read_index(&schema.prefixes);
+        catalog.0.retain(|it| Schema::parse(&it.words).is_ok_and(is_visible));
+    }
+    catalog
+}
+
+fn list(
+    user: Option<&dyn Permissions>,
+    _: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
     let record = record(keys);
-    let Catalog(all) = Catalog::decode(&record);
+    let Catalog(all) = visible(user, &record);
     reply.set(all.len());
     all.iter().for_each(|it| kvorum_search::put_word(reply, it.name));
     Ok(())
 }
 
-fn definitions(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+fn definitions(
+    user: Option<&dyn Permissions>,
+    _: Arguments<'_>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Checked {
     let record = record(keys);
-    let commands = Catalog::decode(&record).commands();
+    let commands = visible(user, &record).commands();
     reply.array(commands.len());
     for words in commands {
         reply.array(words.len());

@@ -167,6 +167,8 @@ fn queue<'a>(
             false => Queued::Definition,
         },
         Some(StateHandler::Write(_)) => Queued::Write,
+        // The log stores all commands of a transaction that writes.
+        Some(_) if row.has_stray_secrets(args) => return Err(CommandError::NotInTransaction),
         Some(_) if row.about.role == Role::ReadsIndex => Queued::Search,
         Some(_) => Queued::Read,
         None if may_run_locally(row, args) => Queued::Local,

@@ -53,6 +53,9 @@ pub trait Permissions: std::fmt::Debug {
 
     /// Whether the user may read a key.
     fn may_read(&self, database: u8, key: &[u8]) -> bool;
+
+    /// Whether the user may read all keys of a search index with these prefixes.
+    fn may_read_index(&self, prefixes: &[Vec<u8>]) -> bool;
 }
 
 /// Returns the string at `key`, or `None` if the key is absent.

@@ -17,7 +17,7 @@ use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
 use crate::keyspace::{DataLimit, Found, Keyspace, KeyspaceMut, Permissions, Transient};
 use crate::spec::traits::{Role, ScriptWork};
-use crate::spec::{CommandSpec, Handler, StateHandler};
+use crate::spec::{CommandSpec, Handler, ReadFn, StateHandler};
 use crate::table::resolve_in;
 use crate::words::{database, integer, is};
 
@@ -216,7 +216,7 @@ fn run<'a>(
         (_, keys) => {
             let work = work_of(row, keys, args);
             if !Rules::of(keys.state().cluster_version()).counts_loops {
-                return run_on_state(row, keys, args, reply).map(|()| *work_done = work);
+                return run_on_state(user, row, keys, args, reply).map(|()| *work_done = work);
             }
             let work = work.saturating_add(further_work_of(row, keys, args));
             reply.work_left = work_max;
@@ -226,7 +226,7 @@ fn run<'a>(
             }
             let outcome = match row.run {
                 Handler::Publish(_) => publish(row, keys, args, reply),
-                _ => run_on_state(row, keys, args, reply),
+                _ => run_on_state(user, row, keys, args, reply),
             };
             *work_done = work_max - reply.work_left;
             outcome?;
@@ -247,7 +247,7 @@ fn publish<'a>(
         true => subscribers::receivers(keys.state(), args.get(1), is_sharded, reply)?,
         false => 0,
     };
-    run_on_state(row, keys, args, reply)?;
+    run_on_state(None, row, keys, args, reply)?;
     if reply.out[start..] == *b":0\r\n" {
         reply.out.truncate(start);
         reply.signed(count);
@@ -256,6 +256,7 @@ fn publish<'a>(
 }
 
 fn run_on_state<'a>(
+    user: Option<&dyn Permissions>,
     row: &CommandSpec,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'a>,
@@ -271,17 +272,20 @@ fn run_on_state<'a>(
         reply.error(text.as_bytes());
         return Ok(());
     }
+    let listing = row.about.listing.filter(|_| Rules::of(reply.cluster_version).hides_names);
+    let read = |run: ReadFn, keys: &dyn Keyspace, reply: &mut Reply<'_>| match listing {
+        Some(list) => list(user, args, &Transient::new(keys), reply),
+        None => run(args, &Transient::new(keys), reply),
+    };
     match (state, keys) {
         (StateHandler::Answer(run), _) => run(args, reply),
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) if keys.database() == *number => {
-            run(args, &Transient::new(*keys), reply)
+            read(run, *keys, reply)
         }
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) => {
-            run(args, &Transient::new(&*keys.of(*number)), reply)
+            read(run, &*keys.of(*number), reply)
         }
-        (StateHandler::Read(run), ScriptKeys::Write(keys, _)) => {
-            run(args, &Transient::new(*keys), reply)
-        }
+        (StateHandler::Read(run), ScriptKeys::Write(keys, _)) => read(run, *keys, reply),
         (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::All)) => run(args, *keys, reply),
         (StateHandler::Write(_), ScriptKeys::Write(_, Writes::WithoutMemory(limit)))
             if row.grows_data() =>

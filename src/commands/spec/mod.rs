@@ -15,7 +15,7 @@ use kvorum_protocol::shards::hash_slot;
 use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
 use crate::effects::{Action, After};
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::keyspace::{Keyspace, KeyspaceMut, Permissions};
 use crate::stats::facts::Facts;
 use flag::Flag;
 use key_spec::{KeySpec, KeyUse};
@@ -183,6 +183,8 @@ pub(crate) struct About {
     pub(crate) needs_values: Option<fn(Arguments<'_>) -> bool>,
     /// Returns what it needs of the value of the key at a position.
     pub(crate) part: NeededPart,
+    /// The handler of a command that lists names, for a restricted user.
+    pub(crate) listing: Option<Listing>,
     /// The arguments to redact as passwords.
     pub(crate) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
@@ -194,15 +196,37 @@ pub(crate) struct About {
     pub(crate) options_version: Option<fn(Arguments<'_>) -> u16>,
 }
 
-/// Which arguments are passwords.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A read that omits the names that a user may not read. `None` stands for an unrestricted user.
+pub(crate) type Listing =
+    fn(Option<&dyn Permissions>, Arguments<'_>, &dyn Keyspace, &mut Reply<'_>) -> Checked;
+
+/// Which arguments may be passwords.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Secrets {
-    /// All of them.
-    All,
     /// All from this one on.
     From(usize),
-    /// The `count` arguments after one of the `words`.
-    After { words: &'static [&'static str], count: usize },
+    /// This argument and the next.
+    Pair(usize),
+    /// The values of the name-value pairs after the subcommand.
+    Values,
+    /// Those that the function returns, which is another variant.
+    Of(fn(Arguments<'_>) -> Option<Secrets>),
+}
+
+impl CommandSpec {
+    /// Returns which of these arguments may be passwords.
+    pub(crate) fn secrets_in(&self, args: Arguments<'_>) -> Option<Secrets> {
+        match self.about.secrets? {
+            Secrets::Of(find) => find(args),
+            secrets => Some(secrets),
+        }
+    }
+
+    /// Whether the arguments may have a password, and the command needs no log entry.
+    pub(crate) fn has_stray_secrets(&self, args: Arguments<'_>) -> bool {
+        self.secrets_in(args).is_some()
+            && !matches!(self.run.state_alone(), Some(StateHandler::Write(_)))
+    }
 }
 
 /// One argument, as redis-cli shows it while a command is typed.
@@ -412,6 +436,7 @@ setters! {
     script_work(ScriptWork) => about.script_work;
     targets(Targets) => about.targets;
     blocking(fn(Arguments<'_>) -> Checked<Blocking<'_>>) => about.blocking as Some;
+    listing(Listing) => about.listing as Some;
     secrets(Secrets) => about.secrets as Some;
     cluster_version(u16) => about.cluster_version;
     options_version(fn(Arguments<'_>) -> u16) => about.options_version as Some;
@@ -436,6 +461,7 @@ pub(crate) const ABOUT: About = About {
     reads_unnamed_keys: None,
     needs_values: None,
     part: |_, _| Part::Ends,
+    listing: None,
     secrets: None,
     cluster_version: COMMANDS,
     options_version: None,

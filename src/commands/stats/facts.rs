@@ -64,7 +64,7 @@ pub struct Facts<'a> {
     pub remote_clients: RemoteClientVisitor<'a>,
     /// Returns the number of subscribers to a name, on the nodes that the port presents.
     pub subscribers: &'a dyn Fn(SubscriptionKind, &[u8]) -> u64,
-    /// Visits the names that have subscribers on those nodes, possibly more than once.
+    /// Visits the visible names that have subscribers on those nodes, possibly more than once.
     pub each_subscription: SubscriptionVisitor<'a>,
     /// Whether the port reports the role `master`.
     pub is_master: bool,
@@ -76,7 +76,7 @@ pub struct Facts<'a> {
     pub mode: Mode,
     /// Returns the members with their addresses for that mode.
     pub topology: &'a dyn Fn() -> Topology,
-    /// Visits the keys of a database in the node's own state, which may be stale.
+    /// Visits the readable keys of a database in the node's own state, which may be stale.
     pub each_key: KeyVisitor<'a>,
     /// The process: version, clocks, addresses, settings.
     pub server: ServerFacts<'a>,
@@ -127,6 +127,13 @@ pub struct Facts<'a> {
     pub subscription_room_bytes: usize,
 }
 
+impl Facts<'_> {
+    /// Whether the client sees the connections and the denials of a user.
+    pub(crate) fn sees_user(&self, name: &str) -> bool {
+        self.users.sees_others || name == self.client.user
+    }
+}
+
 /// The inputs of authentication and ACL commands.
 #[derive(Clone, Copy)]
 pub struct UserFacts<'a> {
@@ -139,6 +146,14 @@ pub struct UserFacts<'a> {
     pub default_is_open: bool,
     /// Whether there is a user of this name.
     pub has: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether the connection's user may read a key of a database.
+    pub may_read: &'a dyn Fn(u8, &[u8]) -> bool,
+    /// Whether it may read all keys of all databases.
+    pub may_read_all: bool,
+    /// Returns the name of a logged command, and those of its keys that the user may read.
+    pub readable_words: &'a dyn Fn(&[Vec<u8>]) -> Vec<Vec<u8>>,
+    /// Whether it sees the connections and the denials of other users.
+    pub sees_others: bool,
     /// Recent denials, for `ACL LOG`.
     pub denials: &'a Denials,
     /// Fills a buffer with cryptographically secure random bytes.

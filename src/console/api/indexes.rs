@@ -136,7 +136,7 @@ impl Session {
         let mut rows = Vec::new();
         for name in names.iter().skip(request.after).take(PAGE_ROWS) {
             rows.push(match self.store.call(&[b"FT.INFO", name]) {
-                // The user may not read its keys, or it has just been dropped.
+                // The user may not run `FT.INFO`, or the index has just been dropped.
                 Err(Error::Reply(error)) => json!({ "name": encode(name), "error": error }),
                 info => index(name, &info?, FIELDS_MAX),
             });

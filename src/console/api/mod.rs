@@ -21,7 +21,6 @@ mod value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum_commands::Observed;
 use kvorum_http::Request;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX};
 use kvorum_protocol::resp::Args;
@@ -214,10 +213,13 @@ impl Session {
             return Ok(Value::Null);
         }
         let infos = self.each_group(|it, _| Ok(it.store.call(&[b"INFO", section])?.text()))?;
+        let readable = self.readable_databases();
         let counts = infos.iter().flat_map(|info| info.lines()).filter_map(|line| {
             let (database, rest) = line.strip_prefix(start)?.split_once(':')?;
             let value = rest.split(',').find_map(|it| it.strip_prefix(field))?;
-            Some((database, value.parse::<u64>().ok()?))
+            readable
+                .contains(&database.parse().ok()?)
+                .then_some((database, value.parse::<u64>().ok()?))
         });
         let mut sums = BTreeMap::new();
         counts.for_each(|(database, count)| *sums.entry(database).or_insert(0) += count);
@@ -252,9 +254,6 @@ impl Session {
 }
 
 // The hottest keys and the slow commands of this node.
-//
-// `HOTKEYS` and `SLOWLOG` ignore key permissions, as in Redis. The console shows a user only the
-// keys that it may read.
 
 /// The number of hot keys and of slow commands that are requested.
 const ACTIVITY_COUNT: &[u8] = b"100";
@@ -262,12 +261,7 @@ const ACTIVITY_COUNT: &[u8] = b"100";
 impl Session {
     fn hot_keys(&mut self) -> Result<Value, Error> {
         let reply = self.store.call(&[b"HOTKEYS", ACTIVITY_COUNT])?;
-        let may_read = |hot: &&Reply| {
-            let database = hot.at(1).number().and_then(|it| it.try_into().ok()).unwrap_or(0);
-            self.profile.user.may_read(database, hot.at(0).bytes())
-        };
-        let keys = reply.elements().iter().filter(may_read);
-        let keys = keys.map(|hot| {
+        let keys = reply.elements().iter().map(|hot| {
             let (database, rate) = (hot.at(1).number(), hot.at(2).number());
             json!({ "name": encode(hot.at(0).bytes()), "database": database, "rate": rate })
         });
@@ -280,28 +274,11 @@ impl Session {
             json!({
                 "at": entry.at(1).number(),
                 "micros": entry.at(2).number(),
-                "words": self.visible_words(entry.at(3).elements()),
+                "words": Vec::from_iter(entry.at(3).elements().iter().map(|it| encode(it.bytes()))),
                 "address": entry.at(4).text(),
                 "client": entry.at(5).text(),
             })
         });
         Ok(entries.collect())
-    }
-
-    /// Returns the words of a command. Any argument can contain a key's name, so a user that may
-    /// not read all keys gets only the command's name and those of its keys that it may read.
-    fn visible_words(&self, words: &[Reply]) -> Vec<String> {
-        let user = &self.profile.user;
-        if words.is_empty()
-            || user.read_patterns(self.store.database()).any(|pattern| pattern == b"*")
-        {
-            return words.iter().map(|word| encode(word.bytes())).collect();
-        }
-        let args = arguments(words.iter().map(Reply::bytes));
-        let keys = Observed::new(args.of(&[]))
-            .keys()
-            .into_iter()
-            .filter(|key| user.may_read(self.store.database(), key));
-        std::iter::once(words[0].bytes()).chain(keys).map(encode).collect()
     }
 }

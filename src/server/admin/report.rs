@@ -178,7 +178,7 @@ impl Report {
             disk_space: turn.group.disk.map(|disk| (disk.free, disk.size)),
             machine: server.control.settings.machine_memory,
             tiering: tiering_stats(turn),
-            indexes: index_facts(turn),
+            indexes: index_facts(turn, |_| true),
             http_listen: server.config.http_listen.clone(),
             evicts: node.config().evict != kvorum_core::Evict::None,
             is_open: server.is_open(),

@@ -151,6 +151,12 @@ impl Access {
         self.account.as_ref().map(|account| &account.user)
     }
 
+    /// Whether its user is unrestricted, or has rules that pass `test`.
+    #[inline]
+    pub fn passes(&self, test: impl FnOnce(&User) -> bool) -> bool {
+        !self.is_restricted || self.rules().is_some_and(test)
+    }
+
     /// Returns a copy that does not count toward the user's quota.
     pub fn without_quota(&self) -> Access {
         Access { account: self.account.clone(), quota: None, ..*self }

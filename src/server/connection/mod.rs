@@ -529,7 +529,7 @@ impl Connection {
     /// close. `watches` is whether it has key watches.
     pub fn renew_access(&mut self, users: &Users, watches: bool) -> bool {
         let modes = self.frontend.modes();
-        let listens = watches || modes.is_subscribed || modes.is_tracking;
+        let listens = watches || modes.is_subscribed || modes.is_tracking || modes.is_monitor;
         let renewed = users.renew(&self.client.access, listens);
         let (mut stays_open, was_undecided) = (renewed.is_some(), self.client.access.is_undecided);
         self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());

@@ -1,6 +1,7 @@
 //! Delivers pushes to connections: watch events, pub/sub messages, invalidations and `MONITOR`
 //! output.
 
+use kvorum_commands::acl::User;
 use kvorum_commands::{ConnectionState, Push};
 use kvorum_core::{Node, Refusal};
 use kvorum_protocol::{KeyChange, Response};
@@ -132,6 +133,10 @@ impl Recipients for PushSender<'_> {
 
     fn is_open(&mut self, id: u64) -> bool {
         self.connections.get_mut(id).is_some_and(|connection| connection.is_open())
+    }
+
+    fn passes(&mut self, id: u64, test: impl FnOnce(&User) -> bool) -> bool {
+        self.connections.get_mut(id).is_some_and(|it| it.client().access.passes(test))
     }
 
     fn state(&mut self, id: u64) -> Option<&ConnectionState> {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use kvorum_commands::{Spelled, command_of};
+use kvorum_commands::{Spelled, command_of, would_log_password};
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
     encode_response, encode_response_at, encode_value_head,
 };
+use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, KeyChange, Limits, LogIndex, Read, Request, Response};
 use kvorum_state::store::{Item, KeyHash};
@@ -134,6 +135,9 @@ impl Protocol for BinaryFrontend {
     }
 }
 
+const PASSWORD_IN_WRITE: DecodeError =
+    DecodeError::Invalid("a write with a command that can hold a password");
+
 impl BinaryFrontend {
     /// Executes one request.
     ///
@@ -149,6 +153,10 @@ impl BinaryFrontend {
     ) -> Result<(), Pause> {
         let head = &next.frame.head;
         let request = match &next.frame.request {
+            Ok(Request::Write(write)) if would_log_password(&write.op) => Err(&PASSWORD_IN_WRITE),
+            request => request.as_ref(),
+        };
+        let request = match request {
             Ok(request) => request,
             Err(error) => {
                 let message = error.for_client();

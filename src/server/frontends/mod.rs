@@ -189,6 +189,8 @@ pub struct Modes {
     pub is_subscribed: bool,
     /// The client caches values, and expects invalidations.
     pub is_tracking: bool,
+    /// The client receives the output of `MONITOR`.
+    pub is_monitor: bool,
     /// The client accepts stale reads from this node.
     pub is_read_only: bool,
 }

@@ -61,6 +61,8 @@ pub struct Entry<'a> {
     pub protocol: &'static str,
     /// The command.
     pub command: Observed<'a>,
+    /// Whether a user exists. Any other name in a login may be a misplaced password.
+    pub is_user: &'a dyn Fn(&[u8]) -> bool,
     /// The immediate outcome.
     pub outcome: &'a str,
 }
@@ -160,7 +162,10 @@ fn put_line(entry: &Entry<'_>, time: &str, out: &mut Vec<u8>) {
     write!(out, ",\"address\":\"{address}\",\"protocol\":\"{protocol}\",").expect(MEMORY);
     let name = command.name().unwrap_or("unknown");
     write!(out, "\"command\":\"{name}\",\"keys\":[").expect(MEMORY);
-    let names = command.names();
+    let mut names = command.names();
+    if command.deed() == AuditClass::Login {
+        names.retain(|name| (entry.is_user)(name));
+    }
     for (at, name) in names.iter().take(KEYS_MAX).enumerate() {
         if at > 0 {
             out.push(b',');
@@ -321,7 +326,8 @@ mod tests {
         let command = Observed::new(args.of(&[]));
         let (user, protocol) = ("default", "resp");
         let mut line = Vec::new();
-        let entry = Entry { at_ms: 7, user, address, protocol, command, outcome };
+        let is_user = &|name: &[u8]| name == b"joe";
+        let entry = Entry { at_ms: 7, user, address, protocol, command, is_user, outcome };
         put_line(&entry, &time(entry.at_ms), &mut line);
         assert_eq!(line.iter().position(|byte| *byte == b'\n'), Some(line.len() - 1));
         serde_json::from_slice(&line).unwrap()

@@ -65,7 +65,8 @@ pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -
     match style {
         Style::Json => event(style, now, level, "kvorum", &message, &[]),
         Style::Plain | Style::Colored => {
-            format!("{prefix} {}{}\n", group_prefix(), OneLine(message)).into()
+            format!("{prefix} {}{}\n", group_prefix(), OneLine(&without_credentials(message)))
+                .into()
         }
     }
 }
@@ -79,7 +80,7 @@ pub(super) fn event(
     message: &dyn Display,
     fields: &[(&str, Value)],
 ) -> Vec<u8> {
-    let message = message.to_string();
+    let message = without_credentials(&message.to_string());
     let message_line = format!("{}{}", group_prefix(), OneLine(&message));
     let line = match style {
         Style::Plain => format!("[{now:.3} {level:<5} {target}] {message_line}\n"),
@@ -102,10 +103,29 @@ pub(super) fn event(
                 json!({ "time": time, "level": level, "target": target, "message": message });
             fields.iter().for_each(|(name, value)| object[name] = value.clone());
             GROUP.get().inspect(|number| object["group"] = json!(number));
-            format!("{object}\n")
+            // JSON allows DEL and the C1 controls, which a terminal would interpret.
+            let escape = |c: char| match c.is_control() {
+                true => format!("\\u{:04x}", u32::from(c)),
+                false => c.into(),
+            };
+            object.to_string().chars().map(escape).chain(["\n".into()]).collect()
         }
     };
     line.into()
+}
+
+/// Hides the user and the password of each URL in a message.
+fn without_credentials(message: &str) -> String {
+    let mut parts = message.split("://");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let authority = part.split(|c: char| c == '/' || c.is_whitespace()).next();
+        match authority.and_then(|it| it.rfind('@')) {
+            Some(at) => text.extend(["://***", &part[at..]]),
+            None => text.extend(["://", part]),
+        }
+    }
+    text
 }
 
 /// Text whose control characters are escaped.
@@ -153,6 +173,16 @@ mod tests {
         for style in [Style::Colored, Style::Json] {
             let line = print(style);
             assert_eq!(line.find(['\n', '\r']), Some(line.len() - 1), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_event_has_no_credentials_and_no_c1_controls() {
+        let message = "GET http://ada:p@ss@db/a@b and s3://bucket/c@d: \u{9b}2J";
+        for style in [Style::Plain, Style::Json] {
+            let line = event(style, Timestamp::UNIX_EPOCH, Level::Info, "kvorum", &message, &[]);
+            let line = String::from_utf8(line).unwrap();
+            assert!(line.contains("GET http://***@db/a@b and s3://bucket/c@d: \\u"), "{line}");
         }
     }
 

@@ -11,6 +11,7 @@ mod subscribers;
 mod trackers;
 mod tracking_table;
 
+use kvorum_commands::acl::User;
 use kvorum_commands::{ConnectionState, Push};
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::shards::{Handover, Message as _, SlotSet};
@@ -31,6 +32,9 @@ pub trait Recipients {
 
     /// Whether a connection exists and is not closing.
     fn is_open(&mut self, id: u64) -> bool;
+
+    /// Whether a connection's user is unrestricted, or has rules that pass `test`.
+    fn passes(&mut self, id: u64, test: impl FnOnce(&User) -> bool) -> bool;
 
     /// Returns the state of a RESP connection, unless it is gone.
     fn state(&mut self, id: u64) -> Option<&ConnectionState>;

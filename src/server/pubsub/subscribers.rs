@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use kvorum_commands::acl::User;
 use kvorum_commands::{Mode, Push, SubscriptionKind, Workaround, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
@@ -29,6 +30,16 @@ impl Audience {
     fn send(&self, push: &Push<'_>, sender: &mut impl Recipients) {
         let mut fanout = Fanout::new(&self.buffers);
         self.ids.iter().for_each(|id| sender.push_shared(*id, push, &mut fanout));
+    }
+
+    /// Like [`send`](Audience::send), but omits the restricted users that fail `test`.
+    fn send_if(&self, push: &Push<'_>, test: impl Fn(&User) -> bool, sender: &mut impl Recipients) {
+        let mut fanout = Fanout::new(&self.buffers);
+        for id in &self.ids {
+            if sender.passes(*id, &test) {
+                sender.push_shared(*id, push, &mut fanout);
+            }
+        }
     }
 }
 
@@ -147,7 +158,10 @@ impl Subscribers {
     ) {
         match *item {
             Notification::Published { channel, message, is_sharded: false } => {
-                self.publish(channel, message, sender);
+                if let Some(recipients) = self.channels.get(channel) {
+                    recipients.send(&Push::Message { channel, message }, sender);
+                }
+                self.send_to_patterns(channel, message, |_| true, sender);
             }
             Notification::Published { channel, message, is_sharded: true } => {
                 if let Some(recipients) = self.shard_channels.get(channel) {
@@ -172,13 +186,18 @@ impl Subscribers {
         }
     }
 
-    fn publish(&self, channel: &[u8], message: &[u8], sender: &mut impl Recipients) {
-        if let Some(recipients) = self.channels.get(channel) {
-            recipients.send(&Push::Message { channel, message }, sender);
-        }
+    /// A permitted pattern can match channels that its user may not subscribe to.
+    fn send_to_patterns(
+        &self,
+        channel: &[u8],
+        message: &[u8],
+        test: impl Fn(&User) -> bool,
+        sender: &mut impl Recipients,
+    ) {
+        let test = |user: &User| user.permits_channel(channel, false) && test(user);
         for (pattern, all) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
         {
-            all.send(&Push::PatternMessage { pattern, channel, message }, sender);
+            all.send_if(&Push::PatternMessage { pattern, channel, message }, test, sender);
         }
     }
 
@@ -210,7 +229,7 @@ impl Subscribers {
         }
     }
 
-    /// Publishes a keyspace notification, as Redis does.
+    /// Publishes a keyspace notification, as Redis does, but only to users that may read the key.
     fn notify(
         &self,
         database: u8,
@@ -219,13 +238,19 @@ impl Subscribers {
         notices: Notices,
         sender: &mut impl Recipients,
     ) {
-        let channel =
-            |way: &str, of: &[u8]| [format!("__{way}@{database}__:").as_bytes(), of].concat();
+        let may_read = |user: &User| user.may_read(database, key);
+        let mut publish = |way: &str, of: &[u8], message: &[u8]| {
+            let channel = &[format!("__{way}@{database}__:").as_bytes(), of].concat()[..];
+            if let Some(recipients) = self.channels.get(channel) {
+                recipients.send_if(&Push::Message { channel, message }, may_read, sender);
+            }
+            self.send_to_patterns(channel, message, may_read, sender);
+        };
         if notices.are_by_key() {
-            self.publish(&channel("keyspace", key), name, sender);
+            publish("keyspace", key, name);
         }
         if notices.are_by_event() {
-            self.publish(&channel("keyevent", name), key, sender);
+            publish("keyevent", name, key);
         }
     }
 

@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 
+use kvorum_commands::acl::User;
 use kvorum_commands::{Push, ScriptCalls, Tracking, TrackingMode, each_read_key};
 use kvorum_core::Node;
 use kvorum_protocol::{Event, LogIndex, Read, Request, Term, What};
@@ -193,17 +194,20 @@ impl Trackers {
         let (writer, is_forwarded) =
             (own.map(|own| own.connection), own.is_some_and(|own| own.is_forwarded));
         let is_own = |id, tracking: &Tracking| tracking.skips_own && writer == Some(id);
+        let may_read = |user: &User| user.may_read(event.database, key);
         for reader in self.table.remove(key) {
             let Some(Tracker { tracking, .. }) = self.trackers.get(&reader.id) else { continue };
-            if writer == Some(reader.id) && (is_forwarded || reader.last_write >= event.version) {
-                // It may already cache the new value.
+            let may_have_new_value =
+                writer == Some(reader.id) && (is_forwarded || reader.last_write >= event.version);
+            // A client that may not read this key has read its namesake in another database.
+            if may_have_new_value || !sender.passes(reader.id, may_read) {
                 self.table.add(key, reader);
             } else if !is_own(reader.id, tracking) && tracking.mode != TrackingMode::Broadcast {
                 self.invalidate(reader.id, Some(&[key]), sender);
             }
         }
         self.prefixes.each(ANY_DATABASE, key, |id| {
-            if !is_own(id, &self.trackers[&id].tracking) {
+            if !is_own(id, &self.trackers[&id].tracking) && sender.passes(id, may_read) {
                 self.broadcasts.push((id, key.into()));
                 self.broadcast_bytes += size_of::<(u64, Box<[u8]>)>() + key.len();
             }

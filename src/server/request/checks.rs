@@ -98,8 +98,16 @@ impl ClientState {
             }
             _ => true,
         };
+        let hides_names = !matches!(request, Request::Write(_))
+            || turn
+                .node
+                .replicated()
+                .versions()
+                .for_writes()
+                .is_none_or(|it| Rules::of(it).hides_names);
+        let rules = self.access.rules().filter(|_| hides_names);
         let named = match needs_user {
-            true => in_name_of(self.user(), request, with_leases, &mut scratch),
+            true => in_name_of(self.user(), request, with_leases, rules, &mut scratch),
             false => None,
         };
         let request = named.as_ref().unwrap_or(request);

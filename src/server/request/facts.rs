@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
+use kvorum_commands::acl::User;
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
-    ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, ResourceFacts, SocketFacts,
-    SubscriptionKind, UserFacts, cached_scripts, describe_client, function_counts,
+    ClientFacts, ConnectionState, Facts, IndexFacts, LogLevel, Mode, Observed, ResourceFacts,
+    SocketFacts, SubscriptionKind, UserFacts, cached_scripts, describe_client, function_counts,
 };
 use kvorum_core::delays::Delay;
 use kvorum_protocol::NodeId;
@@ -14,6 +15,7 @@ use kvorum_protocol::facts::{
 };
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::peer::NamedClient;
+use kvorum_protocol::resp::Args;
 use kvorum_state::store::search::Indexing;
 use log::LevelFilter;
 
@@ -65,6 +67,9 @@ pub fn with_facts<R>(
     let (presence, is_one_server) = (&turn.pubsub.subscribers.presence, mode == Mode::Standalone);
     let is_anonymous = mode == Mode::Sentinel && turn.server.redis.sentinel_anonymous;
     let is_only_master = is_one_server && turn.server.redis.reports_master;
+    let access = &client.access;
+    let may_read = |database, key: &[u8]| access.passes(|user| user.may_read(database, key));
+    let sees_channel = |name: &&[u8]| access.passes(|user| user.sees_channel(name));
     with_cluster(turn, mode, |cluster| {
         let replicas = if is_only_master { &[] } else { cluster.replicas };
         visit(&Facts {
@@ -73,20 +78,29 @@ pub fn with_facts<R>(
             remote_clients: &|visit| {
                 presence.named_clients().filter(|_| is_one_server).for_each(visit)
             },
-            subscribers: &|kind, name| presence.subscribers(kind, name, is_one_server),
-            each_subscription: &|kind, visit| presence.names(kind, is_one_server).for_each(visit),
+            subscribers: &|kind, name| match sees_channel(&name) {
+                true => presence.subscribers(kind, name, is_one_server),
+                false => 0,
+            },
+            each_subscription: &|kind, visit| {
+                presence.names(kind, is_one_server).filter(sees_channel).for_each(visit)
+            },
             is_master: cluster.role == NodeRole::Leader || is_only_master && forwards,
             cluster: ClusterFacts { replicas, ..*cluster },
             versions: &|| turn.node.replicated().versions().facts(),
             mode,
             topology: &|| topology(turn.directory(), mode),
-            each_key: &|database, visit| state.of(database).each(visit),
+            each_key: &|database, visit| {
+                state.of(database).each_matching(&mut |key| may_read(database, key), visit)
+            },
             server: server_facts(turn, &data_dir),
             stats,
             tiering: &|| tiering_stats(turn).map_or_else(Vec::new, |it| it.fields()),
             resources: &|| resource_facts(turn),
             delays: &|| delay_fields(turn),
-            indexes: &|| index_facts(turn),
+            indexes: &|| {
+                index_facts(turn, |prefixes| access.passes(|it| it.may_read_index(prefixes)))
+            },
             databases: &databases,
             database_use: &Vec::from_iter(turn.node.replicated().gauges().databases()),
             database_limits: &turn.node.config().database_limits,
@@ -95,6 +109,10 @@ pub fn with_facts<R>(
                 needs_login: client.access.needs_login() && !is_anonymous,
                 default_is_open: turn.server.users.allows_anonymous(),
                 has: &|name| turn.server.users.has(name),
+                may_read: &may_read,
+                may_read_all: access.passes(User::may_read_all),
+                readable_words: &|words| readable_words(words, may_read),
+                sees_others: access.passes(User::sees_other_users),
                 denials: &turn.server.users.denials,
                 draw: &|bytes| rand::fill(bytes),
             },
@@ -113,6 +131,17 @@ pub fn with_facts<R>(
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })
+}
+
+/// Returns the name of a logged command, and its keys that are readable in every database, because
+/// an entry does not record its own.
+fn readable_words(words: &[Vec<u8>], may_read: impl Fn(u8, &[u8]) -> bool) -> Vec<Vec<u8>> {
+    let Some(name) = words.first() else { return Vec::new() };
+    let mut args = Args::new();
+    words.iter().for_each(|word| args.add(word));
+    let mut keys = Observed::new(args.of(&[])).keys();
+    keys.retain(|key| (0..DATABASES).all(|database| may_read(database, key)));
+    [&name[..]].into_iter().chain(keys).map(<[u8]>::to_vec).collect()
 }
 
 /// Calls `visit` for each RESP connection that has a name, except on Sentinel ports.
@@ -317,9 +346,12 @@ fn resource_facts(turn: &TurnContext<'_>) -> ResourceFacts {
     }
 }
 
-/// Returns the figures of the search indexes.
-pub fn index_facts(turn: &TurnContext<'_>) -> Vec<IndexFacts> {
-    let statuses = Indexing::of(turn.node.store()).statuses();
+/// Returns the figures of the search indexes whose prefixes pass `is_shown`.
+pub fn index_facts(
+    turn: &TurnContext<'_>,
+    is_shown: impl Fn(&[Vec<u8>]) -> bool,
+) -> Vec<IndexFacts> {
+    let statuses = Indexing::of(turn.node.store()).statuses().filter(|it| is_shown(it.prefixes));
     let indexes = statuses.map(|it| IndexFacts {
         label: IndexFacts::label_of(it.name),
         documents: it.documents,

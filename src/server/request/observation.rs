@@ -10,7 +10,8 @@ use crate::stats::observers::{ACCEPTED, DONE, Executed};
 /// Reports an executed command to the observers.
 pub fn observe(turn: &mut TurnContext<'_>, client: &ClientState, executed: &Executed<'_>) {
     let (server, origin) = (&mut *turn.server, (client.user(), client.peer));
-    server.observers.observe(turn.now, server.counters.requests, origin, executed);
+    let is_user = |name: &[u8]| server.users.has(name);
+    server.observers.observe(turn.now, server.counters.requests, origin, &is_user, executed);
 }
 
 /// Reports an executed request to the observers.

@@ -242,7 +242,9 @@ impl ClientState {
             Some(Verdict::Correct) => users.confirmations.ask(ticket),
             Some(verdict) => {
                 let is_changing = users.is_password_changing && name == acl::DEFAULT.as_bytes();
-                let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
+                // Any other name may be a password, if the client has swapped the two.
+                let name =
+                    str::from_utf8(name).ok().filter(|_| users.has(name)).unwrap_or("(unknown)");
                 let (login, cause) = match users.logins.has_caught_up() && !users.lacks_data() {
                     true if is_changing => (Login::UsersOutdated, "the password is being replaced"),
                     true => (Login::Denied, "wrong password or unknown user"),
@@ -252,7 +254,7 @@ impl ClientState {
                 if verdict == Verdict::Wrong {
                     log::warn!("{}: authentication failed for user {name:?}: {cause}", self.peer);
                 }
-                users.denials.note_login(&name, &self.describe(), turn.now.wall_ms);
+                users.denials.note_login(name, &self.describe(), turn.now.wall_ms);
                 return Some(login);
             }
         }
@@ -381,10 +383,13 @@ impl ClientState {
         call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl"))
     }
 
-    /// Whether an `ACL` write is `ACL RUN`, which runs a script and changes no user.
+    /// Whether an `ACL` write is `ACL RUN` or a variant of it, which changes no user.
     pub fn runs_as_user(command: &Command<'_>) -> bool {
         let Op::Call(call) = command.op else { return false };
-        call.iter().nth(1).is_some_and(|name| name.eq_ignore_ascii_case(b"run"))
+        call.iter()
+            .nth(1)
+            .and_then(|name| name.get(..3))
+            .is_some_and(|it| it.eq_ignore_ascii_case(b"run"))
     }
 }
 

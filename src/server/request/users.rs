@@ -1,5 +1,6 @@
 //! Submits the `ACL` commands that write.
 
+use kvorum_commands::acl::is_malformed_setuser;
 use kvorum_core::{Node, Refusal};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::ROOT;
@@ -38,6 +39,14 @@ impl ClientState {
                     return Err(Response::Error { code: ErrorCode::BadRequest, message });
                 }
             }
+        }
+        turn.scratch.clear();
+        if let Op::Call(call) = command.op
+            && is_malformed_setuser(call, &turn.node.state().view(0), turn.scratch)
+        {
+            self.password_check = None;
+            self.refusal = Some(ErrorCode::BadRequest);
+            return Err(Response::Reply { version: turn.node.applied(), reply: turn.scratch });
         }
         let overruled = match command.op {
             Op::Call(call) => turn.server.users.check_change(Args::new().load(call)).err(),

@@ -358,6 +358,7 @@ impl<'a> Client<'a> {
         outcome: &str,
     ) {
         let TurnContext { now, server, .. } = &mut host.turn;
-        server.observers.note_call(now, user, self.state.peer, call, names, outcome);
+        let is_user = |name: &[u8]| server.users.has(name);
+        server.observers.note_call(now, (user, self.state.peer), &is_user, call, names, outcome);
     }
 }

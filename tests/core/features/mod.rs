@@ -174,8 +174,9 @@ impl World {
         let (request, mut scratch) = (Request::Write(Command::new(op)), Vec::new());
         let mut named = None;
         if let Some(rules) = self.replica.state.store.item(USERS, self.model.user.as_bytes()) {
-            User::parse(rules.value()).permits_request(&request).ok()?;
-            named = in_name_of(self.model.user, &request, true, &mut scratch);
+            let user = User::parse(rules.value());
+            user.permits_request(&request).ok()?;
+            named = in_name_of(self.model.user, &request, true, Some(&user), &mut scratch);
         }
         let Request::Write(command) = named.unwrap_or(request) else { unreachable!("a write") };
         self.replica.apply(command.op);

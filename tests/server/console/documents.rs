@@ -111,7 +111,7 @@ fn indexes_and_queries_follow_the_permissions() {
     let figures = ["documents", "progress", "failures", "failed_key"].map(|it| &rows[0][it]);
     assert_eq!(json!(figures), json!([21, 1.0, 1, encode("a:bad")]));
     assert!(rows[0]["size"].as_f64() > Some(0.0));
-    assert!(rows[1]["error"].is_string() && rows[1]["failed_key"].is_null(), "{rows}");
+    assert!(rows[1].is_null(), "{rows}");
     let other = fixture.user("other", "~* +@all -@search");
     assert_eq!(other.call("session", json!({}))["indexes"], false);
 }

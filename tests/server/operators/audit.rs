@@ -65,7 +65,7 @@ fn changes_logins_and_refusals_are_logged_without_values() {
         [
             "resp set a\\nb accepted",
             "resp mset c,d accepted",
-            "resp auth joe WRONGPASS",
+            "resp auth  WRONGPASS",
             "resp config|set maxmemory done",
             "resp acl|getuser joe done",
             "resp acl|dryrun default done",

@@ -119,7 +119,7 @@ fn passwords_are_redacted() {
     let settings = "commandlog-request-larger-than 0 commandlog-reply-larger-than 0";
     ask(&mut client, &format!("CONFIG SET {settings}"));
     for command in [
-        "ACL SETUSER eve on >secret +@all",
+        "ACL SETUSER eve on >secret ~* +@all",
         "AUTH eve secret",
         "HELLO 2 AUTH eve secret",
         "CONFIG SET requirepass secret",

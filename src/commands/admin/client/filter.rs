@@ -62,7 +62,7 @@ pub(super) struct Client<'a> {
     id: u64,
     address: &'a str,
     local_address: &'a str,
-    user: &'a str,
+    pub(super) user: &'a str,
     name: &'a str,
     library: &'a str,
     library_version: &'a str,

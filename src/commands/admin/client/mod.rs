@@ -152,7 +152,8 @@ fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
     let filter = Filter::parse(args, &context.facts.users, parse_id)?;
     let mut text = String::new();
     let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
-        if filter.matches(&Client::local(&client, session)) {
+        if context.facts.sees_user(client.user) && filter.matches(&Client::local(&client, session))
+        {
             describe_client(&mut text, &client, session);
         }
     };
@@ -163,7 +164,10 @@ fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
     // Job queues find their workers by name, whichever node those have reached.
     (context.facts.remote_clients)(&mut |client| {
         // Job queues poll the unfiltered list, which need not parse the lines.
-        if args.len() == 2 || filter.matches(&Client::remote(&client.line)) {
+        let is_listed = |it: Client<'_>| context.facts.sees_user(it.user) && filter.matches(&it);
+        if args.len() == 2 && context.facts.users.sees_others
+            || is_listed(Client::remote(&client.line))
+        {
             text.push_str(&client.line);
         }
     });

@@ -4,12 +4,13 @@
 //! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
 //! connections act as `default`, which exists implicitly until it is changed.
 
-use kvorum_protocol::cluster_version::{COMMANDS, Rules};
+use kvorum_protocol::cluster_version::{COMMANDS, NEWEST, RELEASE_0_1_6, Rules};
+use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::resp::{Args, Arguments, Reply, Version};
 
 use super::leases::Owned;
-use super::{ROLE_PREFIX, User, categories_in, modifier_version};
+use super::{ModifierError, ROLE_PREFIX, User, categories_in, modifier_version};
 use crate::command_error::{Checked, CommandError};
 use crate::data::functions::{fcall_as, fcall_ro_as};
 use crate::data::scripts::{eval_as, eval_ro_as, evalsha_as, evalsha_ro_as};
@@ -57,7 +58,9 @@ const ACL: &[CommandSpec] = &[
         .reach(Reach::Also(Target::Users))
         .targets(Targets::First)
         .arguments(&[NAME, optional(many(argument("rule", Kind::String)))])
-        .secrets(Secrets::From(3))
+        .secrets(Secrets::Of(|args| {
+            Some(Secrets::From(if is_plausible_name(args.get(2)) { 3 } else { 2 }))
+        }))
         .options_version(|args| args.from(3).map(modifier_version).fold(COMMANDS, u16::max)),
     row("acl|deluser", -3, Handler::Alone(delete_users), ADMIN)
         .growth(Growth::Never)
@@ -74,6 +77,10 @@ const ACL: &[CommandSpec] = &[
     row("acl|dryrun", -4, Handler::Read(dry_run), ADMIN)
         .summary("Checks whether a user may run a command, without running it.")
         .targets(Targets::First)
+        .secrets(Secrets::Of(|args| {
+            let is_harmless = resolve(args.rest(3)).is_ok_and(|it| it.about.secrets.is_none());
+            (!is_harmless).then_some(Secrets::From(4))
+        }))
         .since("7.0.0")
         .arguments(CALL),
     row("acl|run", -5, Handler::Write(run_script), ADMIN)
@@ -87,6 +94,13 @@ const ACL: &[CommandSpec] = &[
         .role(Role::RunsAsUser)
         .flags(&[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
         .since("8.4.0")
+        .arguments(CALL),
+    row("acl|run_list", -4, Handler::Read(run_listing), ADMIN)
+        .summary("Runs a command such as SCAN, and omits the names that a user may not read.")
+        .role(Role::RunsAsUser)
+        .flags(&[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
+        .since("8.4.0")
+        .cluster_version(RELEASE_0_1_6)
         .arguments(CALL),
     row("acl|whoami", 2, Handler::Barrier(who_am_i), REPORT)
         .summary("Returns the user of the connection."),
@@ -144,7 +158,13 @@ fn check_name(name: &[u8]) -> Result<&str, CommandError<'static>> {
     Ok(name)
 }
 
-/// Returns the modifiers, joining a parenthesized selector that spans several arguments.
+/// Whether a word is a valid name, and not a misplaced password rule.
+fn is_plausible_name(word: &[u8]) -> bool {
+    check_name(word).is_ok() && !matches!(word, [b'>' | b'<', ..])
+}
+
+/// Returns the modifiers, joining a parenthesized selector that spans several arguments. The error
+/// is the text of the reply.
 fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let mut modifiers: Vec<Vec<u8>> = Vec::new();
     let mut is_open = false;
@@ -162,10 +182,51 @@ fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
         is_open &= !word.ends_with(b")");
     }
     match is_open {
-        true => Err(modifiers.pop().expect("it is the last one")),
+        true => {
+            let words = b"ERR Unmatched parenthesis in acl selector starting at '";
+            Err([&words[..], &modifiers.pop().expect("it is the last one"), b"'."].concat())
+        }
         false => Ok(modifiers),
     }
 }
+
+/// Applies modifiers to a user. The error is the text of the reply.
+fn apply(user: &mut User, modifiers: &[Vec<u8>], cluster_version: u16) -> Result<(), Vec<u8>> {
+    modifiers.iter().try_for_each(|modifier| {
+        user.change_in(modifier, cluster_version).map_err(|why| {
+            let why = format!("': {why}");
+            [b"ERR Error in ACL SETUSER modifier '", &modifier[..], why.as_bytes()].concat()
+        })
+    })
+}
+
+/// Whether a call is an `ACL SETUSER` with a word that is no rule or name, and so may be a mistyped
+/// password, which must not enter the log. If so, appends the neutral reply.
+pub fn is_malformed_setuser(call: Call<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) -> bool {
+    let mut args = Args::new();
+    let args = args.load(call);
+    if !resolve(args).is_ok_and(|row| row.name == "acl|setuser") {
+        return false;
+    }
+    let (user, reply) = (user_of(keys, args.get(2)), &mut Reply::new(out, Version::Resp3));
+    if user.is_none() && !is_plausible_name(args.get(2)) {
+        check_name(args.get(2)).err().unwrap_or(RULE_AS_NAME).write(reply);
+        return true;
+    }
+    let is_malformed = |modifier: &Vec<u8>| {
+        use ModifierError::{Hash, Syntax, Unknown};
+        matches!(User::default().change(modifier), Err(Syntax | Unknown | Hash))
+    };
+    // The reply names the first error, as that of an entry does.
+    let checked = modifiers(args).and_then(|all| match all.iter().any(is_malformed) {
+        true => apply(&mut user.unwrap_or_default(), &all, NEWEST),
+        false => Ok(()),
+    });
+    checked.inspect_err(|text| reply.error(text)).is_err()
+}
+
+const RULE_AS_NAME: CommandError<'static> =
+    CommandError::Words("ERR Usernames can't start with > or <; put the name before the rules");
 
 /// Returns the rules that an `ACL` command would give the `default` user. Returns `None` if the
 /// command is invalid, or does not set that user.
@@ -200,9 +261,8 @@ fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
     let name = check_name(args.get(2))?;
     let modifiers = match modifiers(args) {
         Ok(modifiers) => modifiers,
-        Err(open) => {
-            let words = b"ERR Unmatched parenthesis in acl selector starting at '";
-            reply.error(&[&words[..], &open, b"'."].concat());
+        Err(text) => {
+            reply.error(&text);
             return Ok(());
         }
     };
@@ -215,13 +275,9 @@ fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
         true => User::initial_default(),
         false => before.clone().unwrap_or_default(),
     };
-    for modifier in &modifiers {
-        if let Err(why) = user.change_in(modifier, keys.cluster_version()) {
-            let why = format!("': {why}");
-            let words = [b"ERR Error in ACL SETUSER modifier '", &modifier[..], why.as_bytes()];
-            reply.error(&words.concat());
-            return Ok(());
-        }
+    if let Err(text) = apply(&mut user, &modifiers, keys.cluster_version()) {
+        reply.error(&text);
+        return Ok(());
     }
     if before.as_ref().is_some_and(administers)
         && !administers(&user)
@@ -384,6 +440,16 @@ fn run_reading_script<'a>(
     }
 }
 
+fn run_listing<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (user, call) = (acting(args, keys)?, args.rest(3));
+    let list = resolve(call)?.about.listing.ok_or(CommandError::NotHere(call.get(0)))?;
+    list(Some(&user), call, keys, reply)
+}
+
 fn who_am_i(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.bulk(context.facts.client.user.as_bytes());
     Ok(())
@@ -450,7 +516,8 @@ fn log<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
         _ => return Err(wrong_arity(args)),
     };
     let wall_ms = context.facts.server.unix_time_us / 1000;
-    context.facts.users.denials.print(count, wall_ms, &mut context.reply);
+    let is_shown = |user: &str| context.facts.sees_user(user);
+    context.facts.users.denials.print(count, wall_ms, is_shown, &mut context.reply);
     Ok(())
 }
 

@@ -37,7 +37,9 @@ impl User {
                 self.permits_administration()
             }
             _ if !rules.isolates_applications => Ok(()),
-            "config|record" | "acl|run" | "acl|run_ro" => self.permits_administration(),
+            "config|record" | "acl|run" | "acl|run_ro" | "acl|run_list" => {
+                self.permits_administration()
+            }
             // The Memcached port uses `flushed_patterns` instead.
             "mcflush" if self.permits_command(row, args) => {
                 self.permits_words(&[b"FLUSHDB"], database)

@@ -13,6 +13,7 @@ mod databases;
 mod etcd;
 mod internal;
 pub(crate) mod leases;
+mod names;
 mod requests;
 mod search;
 mod selector;
@@ -21,7 +22,7 @@ mod usage;
 mod user;
 
 pub use crate::denials::{Context, DEFAULT, Denial, Denials, Reason, Refusal, USERS_OUTDATED};
-pub use commands::changed_default;
+pub use commands::{changed_default, is_malformed_setuser};
 pub use etcd::{EtcdGrants, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE};
 pub use leases::uses_leases;
 pub use requests::in_name_of;
@@ -138,5 +139,9 @@ impl Permissions for User {
 
     fn may_read(&self, database: u8, key: &[u8]) -> bool {
         User::may_read(self, database, key)
+    }
+
+    fn may_read_index(&self, prefixes: &[Vec<u8>]) -> bool {
+        User::may_read_index(self, prefixes)
     }
 }

@@ -76,7 +76,10 @@ impl User {
                 self.permits(args.rest(3), database)
             }
             // Without a user's name, these run with all permissions.
-            Ok(row) if needs_user(row, true) && !self.is_unrestricted() => {
+            Ok(row)
+                if needs_user(row, true) && !self.is_unrestricted()
+                    || self.needs_filter(row, database) =>
+            {
                 Err(Denial { reason: Reason::Command, object: row.name.as_bytes().into() })
             }
             _ => self.permits(args, database),
@@ -106,37 +109,41 @@ impl User {
 
 /// Returns the request with its user named in each script and each change of an index, and
 /// `with_leases` in each lease command, so that every node applies the same permissions.
+/// With the user's `rules`, it is also named in each listing that must omit names.
 /// `None` when the request has no such command.
 pub fn in_name_of<'s>(
     user: &str,
     request: &Request<'_>,
     with_leases: bool,
+    rules: Option<&User>,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Request<'s>> {
+    let needs_name = &|call: Call<'_>| {
+        resolve(Args::new().load(call)).is_ok_and(|row| {
+            needs_user(row, with_leases)
+                || rules.is_some_and(|it| it.needs_filter(row, call.database()))
+        })
+    };
     scratch.clear();
     match *request {
         Request::Read(Read::Call(call)) => {
-            let call = named(user, call, with_leases, scratch)?;
+            let call = named(user, call, needs_name, scratch)?;
             Some(Request::Read(Read::Call(call)))
         }
         Request::Read(Read::Transaction(transaction)) => {
-            let transaction = all_named(user, transaction, with_leases, scratch)?;
+            let transaction = all_named(user, transaction, needs_name, scratch)?;
             Some(Request::Read(Read::Transaction(transaction)))
         }
         Request::Write(Command { session, op: Op::Call(call) }) => {
-            let op = Op::Call(named(user, call, with_leases, scratch)?);
+            let op = Op::Call(named(user, call, needs_name, scratch)?);
             Some(Request::Write(Command { session, op }))
         }
         Request::Write(Command { session, op: Op::Transaction(transaction) }) => {
-            let op = Op::Transaction(all_named(user, transaction, with_leases, scratch)?);
+            let op = Op::Transaction(all_named(user, transaction, needs_name, scratch)?);
             Some(Request::Write(Command { session, op }))
         }
         _ => None,
     }
-}
-
-fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
-    resolve(Args::new().load(call)).is_ok_and(|row| needs_user(row, with_leases))
 }
 
 fn needs_user(row: &CommandSpec, with_leases: bool) -> bool {
@@ -147,19 +154,21 @@ fn needs_user(row: &CommandSpec, with_leases: bool) -> bool {
 
 /// Returns the arguments of a call, wrapped to run as `user`.
 fn words<'a>(user: &'a str, call: Call<'a>) -> Vec<&'a [u8]> {
-    let only_reads =
-        resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Handler::Read(_)));
-    let run: &[u8] = if only_reads { b"RUN_RO" } else { b"RUN" };
+    let run: &[u8] = match resolve(Args::new().load(call)) {
+        Ok(row) if row.about.listing.is_some() => b"RUN_LIST",
+        Ok(row) if matches!(row.run, Handler::Read(_)) => b"RUN_RO",
+        _ => b"RUN",
+    };
     [b"ACL", run, user.as_bytes()].into_iter().chain(call.iter()).collect()
 }
 
 fn named<'s>(
     user: &str,
     call: Call<'_>,
-    with_leases: bool,
+    needs_name: &dyn Fn(Call<'_>) -> bool,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Call<'s>> {
-    if !needs_name(call, with_leases) {
+    if !needs_name(call) {
         return None;
     }
     Call::encode(call.database(), words(user, call).into_iter(), scratch);
@@ -169,19 +178,15 @@ fn named<'s>(
 fn all_named<'s>(
     user: &str,
     transaction: Transaction<'_>,
-    with_leases: bool,
+    needs_name: &dyn Fn(Call<'_>) -> bool,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Transaction<'s>> {
-    if !transaction
-        .calls(true)
-        .chain(transaction.calls(false))
-        .any(|call| needs_name(call, with_leases))
-    {
+    if !transaction.calls(true).chain(transaction.calls(false)).any(needs_name) {
         return None;
     }
     let mut builder = TransactionBuilder::default();
     transaction.checks().for_each(|check| builder.check(&check));
-    let words = |call| match needs_name(call, with_leases) {
+    let words = |call| match needs_name(call) {
         true => words(user, call),
         false => call.iter().collect(),
     };

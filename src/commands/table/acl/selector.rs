@@ -190,6 +190,12 @@ impl Selector {
             return Ok(());
         }
         if !self.all_keys && !row.hides_keys(args, cluster_version) {
+            if matches!(row.name, "flushdb" | "flushall" | "swapdb")
+                && Rules::of(cluster_version).guards_flushes
+                && !(self.permits_prefix(b"", true) || self.grants_by_name(row))
+            {
+                return Err((Reason::Command, 0, row.name.as_bytes()));
+            }
             let needs_read = row.needed_read_permission_in(cluster_version);
             for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {
                 let usage = if needs_read { KeyUse::ReadUpdate } else { usage };
@@ -208,8 +214,15 @@ impl Selector {
             }
         }
         if !self.all_channels {
+            // Applications that share a store choose their own patterns. A node delivers only the
+            // messages of permitted channels.
+            let may_overlap = !self.databases.has_all() && Rules::of(cluster_version).hides_names;
             each_channel(row, args, |at, channel, is_pattern| {
-                match self.permits_channel(channel, is_pattern) {
+                let overlaps =
+                    || self.channels.iter().any(|known| glob::may_overlap(known, channel));
+                match self.permits_channel(channel, is_pattern)
+                    || is_pattern && may_overlap && overlaps()
+                {
                     true => Ok(()),
                     false => Err((Reason::Channel, at, channel)),
                 }

@@ -21,8 +21,6 @@ impl MemcachedFrontend {
         user: &[u8],
         password: &[u8],
     ) -> Result<bool, Pause> {
-        // A client without credentials sends its first value here, which must stay out of the logs.
-        let user = if exchange.turn.server.users.has(user) { user } else { b"an unknown user" };
         let request = Request::Auth { user, password: Password(password) };
         let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
         let mut is_wrong = false;

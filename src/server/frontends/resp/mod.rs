@@ -305,6 +305,7 @@ impl Protocol for RespFrontend {
         Modes {
             is_subscribed: self.state.is_subscribed(),
             is_tracking: self.state.tracking().is_some(),
+            is_monitor: self.state.is_monitor(),
             is_read_only: self.state.is_read_only(),
         }
     }

@@ -123,6 +123,7 @@ impl Observers {
         now: &Now,
         request: u64,
         (user, address): (&str, SocketAddr),
+        is_user: &dyn Fn(&[u8]) -> bool,
         executed: &Executed<'_>,
     ) {
         if request >= self.next_sample {
@@ -141,6 +142,7 @@ impl Observers {
                 address,
                 protocol: executed.protocol,
                 command: executed.command,
+                is_user,
                 outcome: executed.outcome,
             });
         }
@@ -164,6 +166,8 @@ impl Observers {
             address,
             protocol: "tls",
             command: Observed::new(args.of(&[])),
+            // The name is from a verified certificate.
+            is_user: &|_| true,
             outcome,
         });
     }
@@ -178,8 +182,8 @@ impl Observers {
     pub fn note_call(
         &mut self,
         now: &Now,
-        user: &str,
-        address: SocketAddr,
+        (user, address): (&str, SocketAddr),
+        is_user: &dyn Fn(&[u8]) -> bool,
         (protocol, method, class): (&'static str, &'static str, AuditClass),
         names: &[&[u8]],
         outcome: &str,
@@ -188,7 +192,15 @@ impl Observers {
         let mut args = Args::new();
         [method.as_bytes()].iter().chain(names).for_each(|word| args.add(word));
         let command = Observed::verb(method, class, args.of(&[]));
-        audit.note(&Entry { at_ms: now.wall_ms, user, address, protocol, command, outcome });
+        audit.note(&Entry {
+            at_ms: now.wall_ms,
+            user,
+            address,
+            protocol,
+            command,
+            is_user,
+            outcome,
+        });
     }
 
     /// Flushes this turn's audit entries.

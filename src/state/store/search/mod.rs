@@ -66,6 +66,8 @@ pub struct ExceededLimit {
 pub struct IndexStatus<'a> {
     /// Its name.
     pub name: &'a [u8],
+    /// The prefixes of its keys.
+    pub prefixes: &'a [Vec<u8>],
     /// The documents that it has.
     pub documents: u64,
     /// Its estimated memory.

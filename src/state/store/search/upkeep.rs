@@ -246,6 +246,7 @@ impl Maintained {
         let read = 1.0 - missing / (documents as f64 + absent).max(1.0);
         IndexStatus {
             name: &self.name,
+            prefixes: &self.index.schema().prefixes,
             documents,
             bytes: self.bytes(),
             built: self.next_bucket as f64 / BUCKETS as f64 * read,
