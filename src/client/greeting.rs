@@ -200,7 +200,9 @@ impl Home {
                 Response::Error { code: ErrorCode::Denied, message } => {
                     let message = match login.user() {
                         GROUP_USER => format!("{message} (authenticating with the store's secret)"),
-                        user => format!("{message} (user {user})"),
+                        "default" => format!("{message} (user default)"),
+                        // Applications log this error, and the name may be a misplaced password.
+                        _ => message.to_owned(),
                     };
                     return Err(Failure::Refused { code: Some(ErrorCode::Denied), message });
                 }
@@ -390,7 +392,7 @@ mod tests {
         let code = ErrorCode::Denied;
         let denied = encode(&Response::Error { code, message: "no such user" });
         let failure = home.introduction(&denied).unwrap_err();
-        assert_eq!(failure.to_string(), "DENIED no such user (user ada)");
+        assert_eq!(failure.to_string(), "DENIED no such user");
         assert!(failure.is_lasting());
     }
 

@@ -205,11 +205,12 @@ mod tests {
     #[test]
     fn long_commands_are_shortened() {
         let (mut log, long) = (SlowLog::default(), [b'x'; 130]);
-        let words: Vec<&[u8]> = std::iter::repeat_n(&long[..], 40).collect();
+        let mut words = vec![&long[..]; 40];
+        words[0] = b"DEL";
         note(&mut log, 10_000, &words);
         let arguments = &log[LogKind::Slow].entries[0].arguments;
         assert_eq!(arguments.len(), 32);
-        assert!(arguments[0].ends_with(b"x... (2 more bytes)"));
+        assert!(arguments[1].ends_with(b"x... (2 more bytes)"));
         assert_eq!(arguments[31], b"... (9 more arguments)");
     }
 }

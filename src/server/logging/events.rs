@@ -65,8 +65,7 @@ pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -
     match style {
         Style::Json => event(style, now, level, "kvorum", &message, &[]),
         Style::Plain | Style::Colored => {
-            format!("{prefix} {}{}\n", group_prefix(), OneLine(&without_credentials(message)))
-                .into()
+            format!("{prefix} {}{}\n", group_prefix(), OneLine(message)).into()
         }
     }
 }
@@ -114,15 +113,16 @@ pub(super) fn event(
     line.into()
 }
 
-/// Hides the user and the password of each URL in a message.
+/// Hides the user, the password and the query of each URL in a message.
 fn without_credentials(message: &str) -> String {
     let mut parts = message.split("://");
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let authority = part.split(|c: char| c == '/' || c.is_whitespace()).next();
-        match authority.and_then(|it| it.rfind('@')) {
-            Some(at) => text.extend(["://***", &part[at..]]),
-            None => text.extend(["://", part]),
+        let (url, rest) = part.split_at(part.find(char::is_whitespace).unwrap_or(part.len()));
+        let (url, query) = url.split_once('?').map_or((url, ""), |(url, _)| (url, "?***"));
+        match url.split('/').next().and_then(|authority| authority.rfind('@')) {
+            Some(at) => text.extend(["://***", &url[at..], query, rest]),
+            None => text.extend(["://", url, query, rest]),
         }
     }
     text
@@ -178,11 +178,11 @@ mod tests {
 
     #[test]
     fn an_event_has_no_credentials_and_no_c1_controls() {
-        let message = "GET http://ada:p@ss@db/a@b and s3://bucket/c@d: \u{9b}2J";
+        let message = "GET http://ada:p@ss@db/a@b?token=t and s3://bucket/c@d: \u{9b}2J";
         for style in [Style::Plain, Style::Json] {
             let line = event(style, Timestamp::UNIX_EPOCH, Level::Info, "kvorum", &message, &[]);
             let line = String::from_utf8(line).unwrap();
-            assert!(line.contains("GET http://***@db/a@b and s3://bucket/c@d: \\u"), "{line}");
+            assert!(line.contains("GET http://***@db/a@b?*** and s3://bucket/c@d: \\u"), "{line}");
         }
     }
 

@@ -219,6 +219,11 @@ pub fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
+/// Whether key patterns restrict a command from cluster version 12 on, unlike in Redis.
+pub fn is_flush(command: &str) -> bool {
+    ["flushall", "flushdb", "swapdb"].iter().any(|name| command.starts_with(name))
+}
+
 /// The words of a `GETUSER`, in an order of their own: Redis shows commands in any.
 fn rights(reply: &[u8]) -> Vec<String> {
     let text = String::from_utf8(reply.to_vec()).expect("rules of text");
@@ -292,7 +297,13 @@ mod slow {
                 let mut command = words("ACL DRYRUN ada");
                 command.extend(words(text));
                 let (theirs, ours) = (redis.ask(&command), node.ask(0, &command));
-                if theirs != ours {
+                let has_patterns = |node: &mut Node| {
+                    let shown = rights(&node.ask(0, &words("ACL GETUSER ada")));
+                    !shown.iter().any(|rule| rule == "~*")
+                        || rules.iter().any(|it| it.starts_with('('))
+                };
+                let is_intended = is_flush(text) && theirs == b"+OK\r\n" && has_patterns(&mut node);
+                if theirs != ours && !is_intended {
                     let [theirs, ours] =
                         [theirs, ours].map(|reply| reply.escape_ascii().to_string());
                     let what = format!("{rules:?} {text}");

@@ -1,10 +1,10 @@
 //! Compares the command table with Redis's: its commands, their metadata, and permissions.
 
 use kvorum_commands::acl::{User, check_command};
-use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_5};
 use kvorum_protocol::resp::Args;
 
-use crate::acl::words;
+use crate::acl::{is_flush, words};
 use crate::node::Node;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
@@ -211,7 +211,9 @@ fn permission_checks_in_scripts_match_redis() {
                 b"$-1\r\n" => Some(false),
                 _ => None,
             };
-            assert_eq!(check(&rules, call, NEWEST), theirs, "{rules}: {call}");
+            let version =
+                if is_flush(call) && !rules.contains("~*") { RELEASE_0_1_5 } else { NEWEST };
+            assert_eq!(check(&rules, call, version), theirs, "{rules}: {call}");
         }
     }
 }

@@ -64,8 +64,8 @@ fn listed(cluster_version: u16) -> Vec<String> {
 }
 
 /// The beginnings of the commands after cluster version 5 that Redis 8.8 lacks without modules.
-const OWN: &str = "bf. catalog changes config|record consul convert ft. import json. lease| \
-    locks mc pipeline shard blmovem lmovem sdiffcard sunioncard";
+const OWN: &str = "acl|run_list bf. catalog changes config|record consul convert ft. import json. \
+    lease| locks mc pipeline shard blmovem lmovem sdiffcard sunioncard";
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
@@ -97,6 +97,28 @@ fn a_newer_command_is_unknown_wherever_it_is_applied() {
             assert!(op.cluster_version() > version, "{name}");
         }
     }
+}
+
+#[test]
+fn the_scripts_of_version_11_list_and_flush_the_keys_of_other_users() {
+    let user = User::parse(b"~own* +@all");
+    for call in ["SCAN 0", "KEYS *", "RANDOMKEY"] {
+        for (version, is_listed) in [(RELEASE_0_1_5, true), (NEWEST, false)] {
+            let (mut model, mut args, mut out) = (model(version), Args::new(), Vec::new());
+            run(&mut model, Call::written(&encoded("SET other v")), &mut args, &mut out);
+            let (mut keys, call) = (ScriptKeys::Write(&mut model, Writes::All), encoded(call));
+            run_for_script(
+                Some(&user),
+                &mut keys,
+                args.load(Call::written(&call)),
+                usize::MAX,
+                &mut out,
+            );
+            assert_eq!(String::from_utf8(out).unwrap().contains("other"), is_listed, "{version}");
+        }
+    }
+    assert_eq!(in_script(RELEASE_0_1_5, Some(&user), "FLUSHALL"), "+OK\r\n");
+    assert!(in_script(NEWEST, Some(&user), "FLUSHALL").starts_with("-ERR"));
 }
 
 #[test]
