@@ -151,7 +151,7 @@ pub struct UserFacts<'a> {
     /// Whether it may read all keys of all databases.
     pub may_read_all: bool,
     /// Returns the name of a logged command, and those of its keys that the user may read.
-    pub readable_words: &'a dyn Fn(&[Vec<u8>]) -> Vec<Vec<u8>>,
+    pub readable_words: WordFilter<'a>,
     /// Whether it sees the connections and the denials of other users.
     pub sees_others: bool,
     /// Recent denials, for `ACL LOG`.
@@ -159,6 +159,9 @@ pub struct UserFacts<'a> {
     /// Fills a buffer with cryptographically secure random bytes.
     pub draw: &'a dyn Fn(&mut [u8]),
 }
+
+/// Selects words of a command; see [`UserFacts::readable_words`].
+pub type WordFilter<'a> = &'a dyn Fn(&[Vec<u8>]) -> Vec<Vec<u8>>;
 
 /// Visits connections; see [`Facts::other_clients`].
 pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &ConnectionState));
