@@ -16,8 +16,9 @@ RUN apt-get update \
     && install -d -m 700 -o kvorum -g kvorum /var/lib/kvorum
 COPY --from=build /src/target/production/kvorum /usr/local/bin/kvorum
 
+# Flags, other variables and a configuration file override these defaults.
 # [::] means all IPv4 and IPv6 addresses, also on a host that lacks either.
-ENV KVORUM_DATA=/var/lib/kvorum KVORUM_LISTEN=[::]:6379 KVORUM_HTTP_LISTEN=[::]:8379
+ENV KVORUM_DEFAULT_DATA=/var/lib/kvorum KVORUM_DEFAULT_LISTEN=[::]:6379 KVORUM_DEFAULT_HTTP_LISTEN=[::]:8379
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.
 USER 10001:10001
 VOLUME /var/lib/kvorum

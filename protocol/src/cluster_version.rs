@@ -299,6 +299,9 @@ rules! {
         /// `FLUSHDB`, `FLUSHALL` and `SWAPDB` need write permission for all keys, or a rule that
         /// names them.
         guards_flushes,
+        /// The `default` user loses the whole etcd keyspace together with the Redis keys. Data
+        /// without this rule may have clients from before protected mode.
+        is_closed_by_default,
         /// A leader sends its log time to the other members.
         shares_log_time,
         /// An entry can set log time back, after a wrong clock.

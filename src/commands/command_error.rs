@@ -4,7 +4,7 @@ use kvorum_protocol::error::{DecodeError, ErrorCode};
 use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
 
-use crate::denials::{Refusal, USERS_OUTDATED};
+use crate::denials::{PROTECTED_MODE, Refusal, USERS_OUTDATED};
 
 /// The most bytes of an unknown command and its arguments that Redis quotes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -122,7 +122,7 @@ pub(crate) enum CommandError<'a> {
 pub fn code_of_refusal(reply: &[u8]) -> Option<ErrorCode> {
     let words = reply.strip_prefix(b"-")?;
     let begins = |starts: &[&str]| starts.iter().any(|start| words.starts_with(start.as_bytes()));
-    Some(if begins(&["NOPERM ", "WRONGPASS "]) {
+    Some(if begins(&["NOPERM ", "WRONGPASS ", "DENIED "]) {
         ErrorCode::Denied
     } else if begins(&["NOAUTH "]) {
         ErrorCode::LoginRequired
@@ -209,6 +209,9 @@ impl CommandError<'_> {
             }
             CommandError::Refused(Refusal::UsersOutdated) => {
                 format!("TRYAGAIN {USERS_OUTDATED}").into()
+            }
+            CommandError::Refused(Refusal::ProtectedMode) => {
+                format!("DENIED {PROTECTED_MODE}").into()
             }
             CommandError::Refused(Refusal::Denied(denial)) => format!("NOPERM {denial}").into(),
             CommandError::Missing(kind, word) => {

@@ -156,6 +156,11 @@ pub enum Reason {
 pub const USERS_OUTDATED: &str = "cannot authenticate the client, because this node has no data or \
     no leader, and its users may be outdated; try again, or use another node";
 
+/// The error of a remote client that has presented no password, while the server has none.
+pub const PROTECTED_MODE: &str = "kvorum is running in protected mode, which serves only loopback \
+    clients without a password; set a password with --password-file, or open the server to all \
+    hosts with --protected-mode=false";
+
 /// Why a command is refused before anything is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -163,6 +168,8 @@ pub enum Refusal {
     LoginRequired,
     /// The client may need no authentication, but this node's users may be outdated.
     UsersOutdated,
+    /// The client would need no authentication if it connected over loopback.
+    ProtectedMode,
     /// The user lacks permission.
     Denied(Denial),
 }

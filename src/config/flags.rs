@@ -74,6 +74,18 @@ pub struct SettingFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub sentinel_anonymous: Option<String>,
 
+    /// Serve clients without a password only over loopback, like Redis's `protected-mode`; `false`
+    /// opens a server without a password to all hosts [default: true]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub protected_mode: Option<String>,
+
+    /// Let a client certificate authenticate the user of the same name, without a password
+    /// [default: true]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub tls_cert_login: Option<String>,
+
     /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
     /// disk, so that the data can grow up to --memory-max [default: none]
     #[arg(
@@ -201,6 +213,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             bootstrap_majority hold_cluster_version report_role sentinel_anonymous
             transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max
+            protected_mode tls_cert_login
             groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database

@@ -11,6 +11,7 @@ mod container;
 mod error;
 mod flags;
 mod machine;
+mod overrides;
 mod raw;
 pub mod redis_conf;
 mod relaxed;

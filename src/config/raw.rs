@@ -1,5 +1,5 @@
-//! The raw configuration, merged from the flags of `serve`, the environment and a TOML file, in
-//! that order of precedence. Lists are replaced, not concatenated.
+//! The raw configuration, merged from the flags of `serve`, the environment, a TOML file and the
+//! defaults in the environment, in that order of precedence. Lists are replaced, not concatenated.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,10 +9,13 @@ use clap::{ArgAction, Args as _};
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
-use super::{ServeFlags, SettingFlags, closest_name, redacted, setting_of_redis};
+use super::{ServeFlags, SettingFlags, closest_name, overrides, redacted, setting_of_redis};
 
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";
+
+/// The prefix of the variables that rank below the file, with which an image sets its defaults.
+const DEFAULT_PREFIX: &str = "KVORUM_DEFAULT_";
 
 /// The variable in which a node passes the order of a rebuild to its own restart.
 pub const REBUILD_VARIABLE: &str = "KVORUM_REBUILD_ORDER";
@@ -111,7 +114,7 @@ impl RawConfig {
         flags: &SettingFlags,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<RawConfig, ConfigError> {
-        let mut raw = RawConfig::default();
+        let (mut raw, mut from_file, mut defaults): (Self, Self, Self) = Default::default();
         let mut config = flags.base.config.clone();
         for (key, words) in flags.words() {
             if !words.is_empty() {
@@ -123,15 +126,21 @@ impl RawConfig {
             let Some(name) = name.to_str().filter(|_| !value.is_empty()) else { continue };
             if name == "KVORUM_CONFIG" {
                 config = config.or_else(|| Some(value.into()));
+            } else if name.starts_with(DEFAULT_PREFIX) {
+                defaults.add_variable(DEFAULT_PREFIX, name, value)?;
             } else if name.starts_with(VARIABLE_PREFIX) && !OTHER_VARIABLES.contains(&name) {
-                raw.add_variable(name, value)?;
+                raw.add_variable(VARIABLE_PREFIX, name, value)?;
             }
         }
         if let Some(path) = config {
             let bytes = std::fs::read(&path)
                 .map_err(|error| ConfigError::ReadFile { path: path.clone(), error })?;
             let text = text_of(&bytes).ok_or_else(|| ConfigError::Encoding { path: path.clone() });
-            raw.add_file(&path, text?)?;
+            from_file.add_file(&path, text?)?;
+        }
+        overrides::check(&raw, &from_file, &defaults)?;
+        for (key, given) in from_file.given.into_iter().chain(defaults.given) {
+            raw.give(key, given.words, given.origin);
         }
         Ok(raw)
     }
@@ -167,14 +176,20 @@ impl RawConfig {
         self.given.entry(key).or_insert(Given { words, origin });
     }
 
-    fn add_variable(&mut self, name: &str, value: OsString) -> Result<(), ConfigError> {
+    fn add_variable(
+        &mut self,
+        prefix: &str,
+        name: &str,
+        value: OsString,
+    ) -> Result<(), ConfigError> {
+        let variable = |key: &str| format!("{prefix}{}", key.to_ascii_uppercase());
         let origin = Origin::Variable { name: name.to_owned() };
         let value = value.into_string().map_err(|value| ConfigError::Value {
             origin: origin.clone(),
             value: value.to_string_lossy().into_owned(),
             accepted: "UTF-8 text".into(),
         })?;
-        let key = name[VARIABLE_PREFIX.len()..].to_ascii_lowercase();
+        let key = name[prefix.len()..].to_ascii_lowercase();
         match setting(&key).filter(|key| variable(key) == name) {
             Some(key) => self.give(key, vec![value], origin),
             None if is_service_link(name, &value) => {}
@@ -276,10 +291,6 @@ fn kind(flags: &clap::Command, key: &str) -> Kind {
         _ if value.iter().any(|name| name == "true|false") => Kind::Switch,
         _ => Kind::Word,
     }
-}
-
-fn variable(key: &str) -> String {
-    format!("{VARIABLE_PREFIX}{}", key.to_ascii_uppercase())
 }
 
 /// Returns the setting that an unknown name most likely means.

@@ -34,6 +34,11 @@ pub struct Settings {
     pub hold_cluster_version: Option<u16>,
     /// Whether a majority of empty voters may form a cluster.
     pub bootstrap_majority: bool,
+    /// Whether clients without a password are served only over loopback. `None` means that they
+    /// are, and that the operator has not confirmed this for the data of an earlier release.
+    pub protected_mode: Option<bool>,
+    /// Whether a client certificate authenticates the user of the same name.
+    pub tls_cert_login: bool,
     /// The duration of the read lease, if there is one.
     pub read_lease: Option<Duration>,
     /// The settings for Redis clients.
@@ -261,6 +266,8 @@ impl Settings {
             incremental_snapshots: incremental_snapshots_of(raw)?,
             archive_interval: given(raw, "archive_interval", value::archive_interval)?
                 .unwrap_or(ARCHIVE_INTERVAL_DEFAULT),
+            protected_mode: given(raw, "protected_mode", value::boolean)?,
+            tls_cert_login: given(raw, "tls_cert_login", value::boolean)?.unwrap_or(true),
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             exact_policy: given(raw, "evict", value::evict)?.unwrap_or_default(),
@@ -308,6 +315,8 @@ impl From<Config> for Settings {
             base,
             hold_cluster_version: None,
             bootstrap_majority: false,
+            protected_mode: None,
+            tls_cert_login: true,
             read_lease: None,
             redis,
             etcd,

@@ -122,6 +122,35 @@ fn a_flag_beats_the_environment_and_the_environment_beats_the_file() {
 }
 
 #[test]
+fn the_file_beats_the_defaults_of_an_image() {
+    let (volume, file) = (tempfile::tempdir().unwrap(), file("listen = 'a:1'\ndata = 'mounted'"));
+    let environment = [
+        ("KVORUM_CONFIG", file.path().to_str().unwrap()),
+        ("KVORUM_DEFAULT_DATA", volume.path().to_str().unwrap()),
+        ("KVORUM_DEFAULT_LISTEN", "[::]:2"),
+        ("KVORUM_DEFAULT_HTTP_LISTEN", "[::]:3"),
+    ];
+    let config = Config::new(&raw(&[], &environment).unwrap()).unwrap();
+    assert_eq!(config.data, PathBuf::from("mounted"));
+    assert_eq!([config.listen.unwrap(), config.http_listen.unwrap()], ["a:1", "[::]:3"]);
+
+    // An earlier image has ignored the file.
+    std::fs::write(volume.path().join(kvorum_storage::wal::IDENTITY_NAME), "").unwrap();
+    let error = raw(&[], &environment).unwrap_err().to_string();
+    assert!(error.contains(":2: data: 'mounted' is not the directory of this node's"), "{error}");
+}
+
+#[test]
+fn no_variable_exposes_a_node_that_the_file_restricts_to_loopback() {
+    let file = file("listen = '127.0.0.1:1'");
+    let path = ("KVORUM_CONFIG", file.path().to_str().unwrap());
+    let error = raw(&[], &[path, ("KVORUM_LISTEN", "[::]:1")]).unwrap_err().to_string();
+    assert!(error.contains("KVORUM_LISTEN") && error.contains(":1: listen restricts"), "{error}");
+    assert!(raw(&[], &[path, ("KVORUM_LISTEN", "10.0.0.1:1")]).is_ok());
+    assert!(raw(&[("listen", "[::]:1")], &[path]).is_ok());
+}
+
+#[test]
 fn a_list_comes_as_flags_as_an_array_or_with_commas() {
     let [one, two] = ["1=a:1/a:2", "2=b:1/b:2"];
     let from_flags = config(&[("member", two), ("member", one)]).unwrap();
@@ -161,7 +190,8 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
         raw.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
     };
     let switches = "audit_reads bootstrap_majority repair_from_peers require_login \
-                    sentinel_anonymous spread_leaders tls_require_client_cert trace_peers";
+                    sentinel_anonymous spread_leaders tls_require_client_cert trace_peers \
+                    protected_mode tls_cert_login";
     for key in switches.split(' ') {
         assert_eq!(given(&format!("{key} = true"), key), ["true"]);
         assert_eq!(given(&format!("{key} = 'false'"), key), ["false"]);

@@ -19,7 +19,6 @@ mod disks;
 mod learners;
 mod links;
 mod machines;
-mod namespace;
 mod network;
 mod proxy;
 mod rebuild;

@@ -1,7 +1,7 @@
 //! A network with one namespace per node, bridged to the clients. Packets between two nodes can be
 //! dropped at the receiver.
 
-use super::namespace::Namespace;
+use crate::support::namespace::Namespace;
 use crate::support::tool;
 
 pub const CLIENT_PORT: u16 = 6379;

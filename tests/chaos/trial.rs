@@ -141,7 +141,8 @@ impl Plan {
             _ => own.clone(),
         };
         let secret = secret.to_str().expect("UTF-8");
-        let arguments = ["--cluster-secret-file", secret, "--peer-listen", &own];
+        let arguments =
+            ["--cluster-secret-file", secret, "--peer-listen", &own, "--protected-mode=false"];
         Place {
             client: format!("{}:{CLIENT_PORT}", node_host(id)),
             peer,

@@ -208,7 +208,8 @@ mod slow {
         assert!(is_redis_open());
         fails(at, "user add mallory:m", "user name is empty");
         fails(at, "--user=default:any get k", "permission denied");
-        output(server::kvorum().args(["user", "set", "--servers", &servers, "default", "off"]));
+        let close = ["user", "set", "--servers", &servers, "--user=root", "default", "off"];
+        output(server::kvorum().args(close).env("KVORUM_PASSWORD", "r"));
         root("auth disable");
         assert_eq!(run(&format!("put k {}", "v".repeat(100_000))), "OK\n");
         assert!(!is_redis_open());

@@ -159,8 +159,11 @@ fn no_address_is_more_open_than_in_redis() {
         ("-10.0.0.1 10.0.0.2", "listen = '10.0.0.2:7'", "10.0.0.1:7 is omitted"),
         ("a b c", "listen = 'a:7'; resp_listen = 'b:7'", "c:7 is omitted"),
     ] {
-        check(&format!("protected-mode no; port 7; bind {bind}"), settings, note);
+        let settings = format!("protected_mode = false; {settings}");
+        check(&format!("protected-mode no; port 7; bind {bind}"), &settings, note);
     }
+    let restricted = "protected-mode no; bind a; user default on nopass ~* +@read";
+    check(restricted, "listen = 'a:6379'", "set protected_mode = false after them");
 }
 
 #[test]
@@ -169,13 +172,12 @@ fn tls_is_required_and_keeps_its_client_certificates() {
     let settings = "tls = 'required'; tls_cert_file = 'c'; tls_key_file = 'k'";
     let with_ca = format!("{settings}; tls_ca_cert_file = 'a'");
     check(&format!("{tls}; tls-auth-clients no; tls-ca-cert-file a"), settings, "plaintext port");
-    check(
-        &format!("{tls}; tls-auth-clients optional; tls-ca-cert-file a"),
-        &with_ca,
-        "the name of",
-    );
+    let optional = format!("{tls}; tls-auth-clients optional; tls-ca-cert-file a");
+    check(&optional, &format!("{with_ca}; tls_cert_login = false"), "");
+    check(&format!("{optional}; tls-auth-clients-user CN"), &with_ca, "");
     let mutual = format!(
-        "{settings}; tls_ca_cert_file = '/etc/kvorum/ca.crt'; tls_require_client_cert = true"
+        "{settings}; tls_ca_cert_file = '/etc/kvorum/ca.crt'; tls_require_client_cert = true; \
+         tls_cert_login = false"
     );
     check(&format!("{tls}; tls-ca-cert-dir d; tls-key-file-pass hunter2"), &mutual, "decrypt");
     check("tls-cert-file c; tls-protocols TLSv1.3", "", "always accepts TLS 1.2");
@@ -195,6 +197,14 @@ fn tls_is_required_and_keeps_its_client_certificates() {
     };
     let flags = certificates.flags("ada");
     assert_eq!([ping(&flags), ping(&flags[4..]), ping(&[])], [true, false, false]);
+    let prompt = |line: &str| {
+        let mut cli = kvorum();
+        cli.args(["cli", "--servers", server.address()]).args(&flags);
+        let output = cli.stdin(fs::File::open(files.write("input", line)).unwrap()).run();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(prompt("ACL SETUSER ada on >secret +@all"), "OK\n");
+    assert!(prompt("ACL WHOAMI").contains("default"), "a certificate only opens the connection");
 }
 
 #[test]
@@ -207,7 +217,7 @@ fn other_directives_are_listed_without_their_values() {
     check("requirepas hunter2", "", "redis.conf:1: requirepas: unknown directive");
     check("include missing/*.conf", "", "no file matches");
     check("rename-command CONFIG hunter2; rename-command hunter2 x", "", "deny CONFIG to every");
-    check("rename-command KEYS ''", "", "deny LIST, EXPORT and BACKUP");
+    check("rename-command KEYS ''", "", "deny kvorum's own commands");
     check("rename-command ACL ''", "", "kvorum user add admin --admin");
 }
 
@@ -286,6 +296,28 @@ fn users_have_the_permissions_that_they_have_in_redis() {
             commands.map(|it| !ask(&mut client, it).starts_with('-')).collect::<Vec<_>>()
         });
         assert_eq!(ours, theirs, "{user}");
+    }
+}
+
+#[test]
+fn own_commands_do_not_replace_those_that_redis_denies() {
+    let files = Files::new(
+        "rename-command FLUSHALL ''\nuser app on nopass ~* +@all -scan -set\n\
+         user other on nopass (~* +@read -get)",
+    );
+    files.convert();
+    let server = files.serve(&[]);
+    assert_eq!(files.create_users(&server, ""), "OK\n".repeat(3));
+    let mut client = Resp::connect(server.address());
+    for (user, denied, permitted) in [
+        ("default", "MCFLUSH", "LIST k"),
+        ("app", "LIST k", "VERSION k"),
+        ("app", "CAS k 0 v", "MCDEL k"),
+        ("other", "LIST k", "SCAN 0"),
+    ] {
+        assert_eq!(ask(&mut client, &format!("AUTH {user} any")), "+OK ");
+        assert!(ask(&mut client, denied).starts_with("-NOPERM"), "{user}: {denied}");
+        assert!(!ask(&mut client, permitted).starts_with("-NOPERM"), "{user}: {permitted}");
     }
 }
 

@@ -22,6 +22,7 @@ mod names;
 mod operators;
 mod packaging;
 mod plain_commands;
+mod protected_mode;
 mod python_client;
 mod redis_reports;
 mod resp_compat;

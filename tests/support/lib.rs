@@ -30,6 +30,7 @@ pub mod memory_disk;
 pub mod memory_volume;
 pub mod mirror;
 pub mod mock;
+pub mod namespace;
 pub mod package;
 pub mod ports;
 pub mod process;

@@ -152,6 +152,7 @@ fn why_immutable(name: &str) -> &'static str {
         "min-replicas-to-write" | "min-slaves-to-write" | "write-quorum" => {
             "can't set immutable config; a write waits for the voters of --write-quorum"
         }
+        "protected-mode" => "can't set immutable config; restart the node with --protected-mode",
         "replicaof" | "slaveof" => "can't set immutable config; use `kvorum member add`",
         _ => "can't set immutable config",
     }
@@ -321,6 +322,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("min-slaves-to-write", "0".to_owned()),
         (NOTIFY_KEYSPACE_EVENTS, facts.notices.to_string()),
         ("port", server.tcp_port.to_string()),
+        ("protected-mode", if facts.settings.is_protected { "yes" } else { "no" }.to_owned()),
         ("proto-max-bulk-len", server.value_bytes_max.to_string()),
         ("read-quorum", facts.cluster.read_quorum.to_string()),
         ("replica-read-only", read_only.to_owned()),

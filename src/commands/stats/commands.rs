@@ -49,6 +49,7 @@ impl ErrorReply {
 #[must_use]
 pub fn is_rejection(reply: &[u8]) -> bool {
     const PREFIXES: &[&str] = &[
+        "-DENIED ",
         "-NOAUTH ",
         "-NOPERM ",
         "-OOM ",

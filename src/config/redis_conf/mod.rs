@@ -11,6 +11,7 @@
 //! - it prints no password, and the TOML has no password hash either.
 
 mod catalog;
+mod equivalents;
 mod network;
 mod server;
 mod source;
@@ -47,9 +48,9 @@ pub struct Conversion {
 pub fn convert(path: &Path) -> Result<Conversion, ConvertError> {
     let mut directives = Directives::read(path)?;
     let mut conversion = Conversion::default();
-    let is_open = users::convert(&mut directives, &mut conversion)?;
+    let anonymous = users::convert(&mut directives, &mut conversion)?;
     conversion.acl_report = conversion.report();
-    network::convert(&mut directives, is_open, &mut conversion)?;
+    network::convert(&mut directives, anonymous, &mut conversion)?;
     server::convert(&mut directives, &mut conversion)?;
     catalog::explain(directives, &mut conversion);
     Ok(conversion)

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::Conversion;
 use super::source::{ConvertError, Directive, Directives};
-use super::users::PASSWORD_FILE;
+use super::users::{Anonymous, PASSWORD_FILE};
 
 const PORT_DEFAULT: u16 = 6379;
 
@@ -26,12 +26,13 @@ struct Host {
     is_optional: bool,
 }
 
-/// Converts the listeners. `is_open` is whether clients are served without authentication.
+/// Converts the listeners.
 pub(super) fn convert(
     directives: &mut Directives,
-    is_open: bool,
+    anonymous: Anonymous,
     conversion: &mut Conversion,
 ) -> Result<(), ConvertError> {
+    let is_open = anonymous != Anonymous::Refused;
     let plain_port = take_port(directives, "port")?.map_or(PORT_DEFAULT, |(port, _)| port);
     let tls_port = take_port(directives, "tls-port")?.filter(|(port, _)| *port != 0);
     let port = tls_port.as_ref().map_or(plain_port, |(port, _)| *port);
@@ -51,11 +52,20 @@ pub(super) fn convert(
         }
         conversion.differs("port", note);
         hosts = vec![Host::new(LOOPBACK)];
-    } else if is_open && protected_mode != Some(false) && !hosts.iter().all(Host::is_loopback) {
+    } else if protected_mode == Some(false) && anonymous == Anonymous::Restricted {
         conversion.differs(
             "protected-mode",
-            "without a password, Redis 7 serves only loopback clients; kvorum has no such mode, so \
-             it listens only on loopback; set `password_file` before you change `listen`",
+            "it stays on, because only the ACL commands restrict the user `default`; set \
+             protected_mode = false after them",
+        );
+    } else if protected_mode == Some(false) {
+        conversion.set("protected_mode", false);
+    } else if is_open && !hosts.iter().all(Host::is_loopback) {
+        // Unlike Redis's protected mode, kvorum's admits the other users from any host.
+        conversion.differs(
+            "protected-mode",
+            "without a password, Redis serves only loopback clients, so kvorum listens only on \
+             loopback; for other hosts, set `password_file` and change `listen`",
         );
         hosts = vec![Host::new(LOOPBACK)];
     }
@@ -211,11 +221,7 @@ fn convert_tls(
         conversion.set("tls_require_client_cert", true);
     }
     if !by_name.is_some_and(|it| it.bytes().is_ok_and(|field| field.eq_ignore_ascii_case(b"cn"))) {
-        conversion.differs(
-            authority,
-            "a client certificate with the name of a user authenticates as that user without a \
-             password; check the names that this CA signs",
-        );
+        conversion.set("tls_cert_login", false);
     }
     Ok(())
 }

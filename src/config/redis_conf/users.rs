@@ -5,13 +5,12 @@
 
 use std::collections::HashSet;
 
-use kvorum_commands::acl::{DEFAULT, ModifierError, User};
+use kvorum_commands::acl::{DEFAULT, ModifierError, User, administers};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS_MAX};
-use kvorum_protocol::resp::Args;
 use sha2::{Digest as _, Sha256};
 
-use super::Conversion;
 use super::source::{ConvertError, Directive, Directives};
+use super::{Conversion, equivalents};
 
 /// The `password_file` of a converted configuration. The server does not start without the file.
 pub(super) const PASSWORD_FILE: &str = "/etc/kvorum/default.password";
@@ -35,11 +34,19 @@ struct Account {
     user: User,
 }
 
-/// Converts the users. Returns whether clients are served without authentication.
+/// The access of clients that do not authenticate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Anonymous {
+    Refused,
+    Restricted,
+    Unrestricted,
+}
+
+/// Converts the users.
 pub(super) fn convert(
     directives: &mut Directives,
     conversion: &mut Conversion,
-) -> Result<bool, ConvertError> {
+) -> Result<Anonymous, ConvertError> {
     let common = Common::take(directives, conversion)?;
     let password = directives.take_set("requirepass");
     let (mut accounts, mut default) = (Vec::new(), None);
@@ -61,16 +68,17 @@ pub(super) fn convert(
         }
         None => (implicit_default(password.as_ref(), &common, conversion)?, password.is_none()),
     };
+    let is_restricted = default.as_ref().is_some_and(|it| !it.user.is_unrestricted());
+    if is_restricted {
+        conversion.differs(
+            "user default",
+            "it has full access until you run the ACL commands; run them before clients connect",
+        );
+    }
     if let Some(default) = default {
-        if is_open && !default.user.is_unrestricted() {
-            conversion.differs(
-                "user default",
-                "every client has full access until you run the ACL commands",
-            );
-        }
         // The commands run as `default`, so it must lose its permissions last.
         accounts.push(default);
-        if !accounts.iter().any(|account| is_administrator(&account.user)) {
+        if !accounts.iter().any(|account| administers(&account.user)) {
             conversion.differs(
                 "user default",
                 "no user could run ACL SETUSER any more, so kvorum refuses the last ACL command; \
@@ -81,12 +89,16 @@ pub(super) fn convert(
     if accounts.iter().any(|account| !account.user.is_unrestricted()) {
         conversion.differs(
             "user",
-            "categories such as +@read also grant kvorum's own commands; deny LIST, EXPORT and \
-             BACKUP to a user that must not list or copy all keys",
+            "the ACL commands also deny kvorum's own commands to a user that lacks their \
+             equivalents, such as LIST and EXPORT without SCAN, and BACKUP without SYNC",
         );
     }
     conversion.commands.extend(accounts.iter().map(Account::command));
-    Ok(is_open)
+    Ok(match (is_open, is_restricted) {
+        (false, _) => Anonymous::Refused,
+        (true, true) => Anonymous::Restricted,
+        (true, false) => Anonymous::Unrestricted,
+    })
 }
 
 /// Returns the `user` lines of the configuration or of its ACL file.
@@ -155,6 +167,8 @@ fn implicit_default(
         );
     }
     rules.extend(common.denials.iter().cloned());
+    let all = [&b"+@all"[..]].into_iter().chain(common.denials.iter().map(Vec::as_slice));
+    rules.extend(equivalents::denials(all));
     let mut account =
         Account { name: DEFAULT.to_owned(), rules: Vec::new(), user: User::unrestricted() };
     rules.into_iter().for_each(|rule| account.add(rule).expect("the rule has been checked"));
@@ -243,6 +257,8 @@ impl Account {
                 }
             }
         }
+        let all = account.rules.iter().chain(&closing).map(Vec::as_slice);
+        closing.extend(equivalents::denials(all));
         closing.into_iter().for_each(|rule| account.add(rule).expect("the rule has been checked"));
         Ok(account)
     }
@@ -283,6 +299,8 @@ fn selector(rules: &[u8], common: &Common, mut on_unknown: impl FnMut(&[u8])) ->
         }
     }
     kept.extend(common.denials.iter().map(Vec::as_slice));
+    let denials = equivalents::denials(kept.iter().copied());
+    kept.extend(denials.iter().map(Vec::as_slice));
     [b"(", &kept.join(&b' ')[..], b")"].concat()
 }
 
@@ -300,13 +318,6 @@ fn unknown_rule(user: &str, rule: &[u8]) -> String {
 fn hashed(sign: u8, password: &[u8]) -> Vec<u8> {
     let digits = Sha256::digest(password).into_iter().map(|byte| format!("{byte:02x}"));
     std::iter::once(sign).chain(digits.flat_map(String::into_bytes)).collect()
-}
-
-fn is_administrator(user: &User) -> bool {
-    let mut command = Args::new();
-    ["ACL", "SETUSER", DEFAULT].into_iter().for_each(|word| command.add(word.as_bytes()));
-    let can_authenticate = user.needs_no_password() || user.passwords().len() > 0;
-    user.is_on() && can_authenticate && user.permits(command.of(&[]), 0).is_ok()
 }
 
 /// Quotes a word for `redis-cli`, if it needs quotes.

@@ -92,6 +92,13 @@ impl Responder {
         Some((code, self.reply.finish(&query, code, is_truncated)))
     }
 
+    /// Returns the reply to a client that may not query the zone.
+    pub fn refuse(&mut self, message: &[u8]) -> Option<(Code, &[u8])> {
+        let query = Query::parse(message)?;
+        self.reply.begin(&query, SMALL_BYTES);
+        Some((Code::Refused, self.reply.finish(&query, Code::Refused, false)))
+    }
+
     fn resolve(&mut self, query: &Query<'_>, count: usize) -> Code {
         if !self.locate(query.name) {
             return Code::Refused;

@@ -206,7 +206,10 @@ pub(super) fn authorize_again(
         // An etcd token ends with its password. The member checks it, and repeats the write.
         Some(_) if is_etcd => false,
         Some(item) => {
-            let user = User::parse(item.value());
+            let mut user = User::parse(item.value());
+            if is_default && user.needs_no_password() && user.etcd().needs_login() == Some(true) {
+                user = user.without_administration();
+            }
             let is_authenticated = match authentication {
                 Authentication::Anonymous => user.needs_no_password(),
                 other => other == Authentication::Confirmed,

@@ -12,6 +12,7 @@ use kvorum_http::Response;
 use super::pages::View;
 use super::query::ShutdownReason;
 use super::warnings::describe;
+use crate::auth::FORMER_CLIENTS;
 
 /// A reactor that has not responded for this long counts as stuck.
 pub const STUCK: Duration = Duration::from_secs(5);
@@ -83,8 +84,10 @@ pub fn ready(view: &View) -> Vec<Check> {
     let indexes = view.read.is_ok_and(|it| it.is_loading_indexes).then(|| {
         ("indexes", Err("the node is rebuilding its search indexes; see INFO search".into()))
     });
-    let first = [("stays", lifecycle), ("leader", leader)];
-    first.into_iter().chain(conditions).chain([("read", read)]).chain(indexes).collect()
+    // Only a node that has started empty gets here: any other refuses to start.
+    let clients = report.refuses_former_clients.then(|| ("clients", Err(FORMER_CLIENTS.into())));
+    let first = [("stays", lifecycle), ("leader", leader)].into_iter().chain(clients);
+    first.chain(conditions).chain([("read", read)]).chain(indexes).collect()
 }
 
 /// The prefixes of the checks in a verbose answer.

@@ -103,7 +103,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     if report.is_open {
         warn(
             "No authentication: any remote client can read and write all keys".into(),
-            "Add a user (kvorum user add) and start with --require-login, or listen on loopback.",
+            "Start with --password-file, or without --protected-mode=false.",
         );
     }
     for (label, description) in &report.relaxed {

@@ -7,6 +7,7 @@ mod confirmations;
 mod hashes;
 mod logins;
 mod own_password;
+mod protection;
 mod published;
 
 use std::collections::HashMap;
@@ -33,6 +34,7 @@ pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
 use logins::Logins;
 pub use logins::{Answer, Digest, Target, Ticket, Verdict};
 pub use own_password::{Overruled, OwnPassword};
+pub use protection::{FORMER_CLIENTS, Protection, is_remote};
 
 /// The start of a [delegation](Access::delegation).
 pub const DELEGATION: &str = "for ";
@@ -96,6 +98,8 @@ pub struct Access {
     has_logged_in: bool,
     /// Whether the client may have a user once this node's users [are known](Users::are_known).
     pub is_undecided: bool,
+    /// Whether the client must authenticate only because of [protected mode](protection).
+    pub is_protected: bool,
     /// The barrier that confirms a [provisional](confirmations) login.
     pub unconfirmed_until: Option<u64>,
     /// Whether its commands need authorization. False for an unrestricted user.
@@ -125,6 +129,7 @@ impl Access {
             account,
             has_logged_in,
             is_undecided: false,
+            is_protected: false,
             unconfirmed_until,
             is_restricted,
             is_checked,
@@ -225,7 +230,11 @@ impl Access {
 
     /// Returns the refusal of a client that [needs a login](Access::needs_login).
     pub fn login_refusal(&self) -> Refusal {
-        if self.is_undecided { Refusal::UsersOutdated } else { Refusal::LoginRequired }
+        match (self.is_undecided, self.is_protected) {
+            (true, _) => Refusal::UsersOutdated,
+            (false, true) => Refusal::ProtectedMode,
+            (false, false) => Refusal::LoginRequired,
+        }
     }
 }
 
@@ -250,6 +259,10 @@ pub struct Users {
     pub denials: Denials,
     /// The copy for the console, if it is enabled.
     pub published: Option<PublishedUsers>,
+    /// The settings for clients without a password.
+    pub protection: Protection,
+    /// Whether the store had etcd keys when `accounts` was built.
+    has_etcd_data: bool,
     /// Password checks and their throttling.
     pub logins: Logins,
     /// The read barriers of correct passwords.
@@ -284,6 +297,8 @@ impl Users {
             is_password_changing: false,
             denials: Denials::default(),
             published: None,
+            protection: Protection::default(),
+            has_etcd_data: false,
             logins: Logins::default(),
             confirmations: Confirmations::default(),
             secret: rand::random(),
@@ -296,6 +311,7 @@ impl Users {
         // While loading, the state has no users, which would grant every client full access.
         !node.replicated().is_loading()
             && (self.seen != Some(node.replicated().users_print())
+                || self.has_etcd_data != node.replicated().has_etcd_data()
                 || self.undecided.as_ref().is_some_and(|it| is_decided(it, node))
                 || self.lacks_data && !lacks_data(node))
     }
@@ -315,6 +331,7 @@ impl Users {
         let (store, users) = (node.store(), node.replicated().users_print());
         self.seen = Some(users);
         self.generation += 1;
+        self.has_etcd_data = node.replicated().has_etcd_data();
         self.undecided.take_if(|it| is_decided(it, node));
         self.lacks_data = lacks_data(node);
         let mut accounts = HashMap::new();
@@ -365,7 +382,7 @@ impl Users {
             }
             _ => Rc::clone(applied),
         };
-        account.user.is_on().then_some(account)
+        account.user.is_on().then(|| self.confine(account))
     }
 
     /// Whether a user exists.
@@ -486,8 +503,9 @@ impl Users {
     /// authorized it against other rules. Any later change of the user refuses the request too.
     pub fn delegate(&self, group: &Access, delegation: &[u8]) -> Option<Access> {
         let name = delegation.splitn(3, |byte| *byte == b' ').nth(2)?;
-        let account = self.account(name).filter(|it| it.delegation().as_bytes() == delegation)?;
-        let (account, unconfirmed_until) = (Some(Rc::clone(account)), Some(u64::MAX));
+        let account = self.account(name).map(|it| self.confine(Rc::clone(it)));
+        let account = account.filter(|it| it.delegation().as_bytes() == delegation)?;
+        let (account, unconfirmed_until) = (Some(account), Some(u64::MAX));
         Some(Access { account, unconfirmed_until, ..group.without_quota() })
     }
 

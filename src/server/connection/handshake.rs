@@ -114,14 +114,21 @@ impl Connection {
         }
         self.tls_state = TlsState::Settled;
         self.unfinished_since = None;
+        let certified = self.certified_user(&turn.server.users);
         if let Frontend::Service(it) = &mut self.frontend {
             it.endpoint.is_secure = true;
-            it.endpoint.certified = self.stream.session().and_then(Session::user);
+            it.endpoint.certified = certified;
         }
         if self.rejection.is_none() {
             self.log_in_by_certificate(turn);
         }
         None
+    }
+
+    /// Returns the user as whom the client's certificate authenticates, who may not exist.
+    pub(super) fn certified_user(&self, users: &Users) -> Option<String> {
+        let session = self.stream.session().filter(|_| !users.protection.ignores_certificates);
+        session.and_then(Session::user)
     }
 
     /// Notes that the user of the client's certificate may still arrive at this node.
@@ -131,7 +138,7 @@ impl Connection {
 
     /// Authenticates the user that a trusted certificate names, if that user exists.
     fn log_in_by_certificate(&mut self, turn: &mut TurnContext<'_>) {
-        let Some(name) = self.stream.session().and_then(Session::user) else { return };
+        let Some(name) = self.certified_user(&turn.server.users) else { return };
         let Some(access) = turn.server.users.admit(&name) else {
             return self.await_certified_user(&turn.server.users);
         };

@@ -17,13 +17,13 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use kvorum_commands::SocketFacts;
-use kvorum_commands::acl::USERS_OUTDATED;
+use kvorum_commands::acl::Refusal;
 use kvorum_core::Instant;
 use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{ErrorCode, Limits, LogIndex, Request, Response};
 use kvorum_state::store::Item;
-use kvorum_tls::{SESSION_BYTES, Session, Stream};
+use kvorum_tls::{SESSION_BYTES, Stream};
 use mio::net::TcpStream;
 
 use crate::admission::{BufferSizes, HANDSHAKE_MAX};
@@ -32,7 +32,7 @@ use crate::frontends::{Frontend, Port, Protocol as _};
 use crate::output::{Outbox, OutboxPool};
 use crate::request::{
     ClientState, ClientView, Freshness, PasswordCheck, Pause, Served, ServerContext, TurnContext,
-    is_group_login,
+    is_group_login, refusal_response,
 };
 
 pub use push_sender::PushSender;
@@ -495,11 +495,9 @@ impl Connection {
             return;
         }
         let out = self.outbox.buffer(pool);
-        if self.client.access.is_undecided {
-            let error = Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED };
-            self.frontend.encode_fatal(&error, out);
-        } else {
-            self.frontend.encode_unauthenticated(out);
+        match self.client.access.login_refusal() {
+            Refusal::LoginRequired => self.frontend.encode_unauthenticated(out),
+            other => self.frontend.encode_fatal(&refusal_response(&other, &mut String::new()), out),
         }
         self.inbox = Vec::new();
         self.pause = Pause::Close;
@@ -532,8 +530,9 @@ impl Connection {
         let listens = watches || modes.is_subscribed || modes.is_tracking || modes.is_monitor;
         let renewed = users.renew(&self.client.access, listens);
         let (mut stays_open, was_undecided) = (renewed.is_some(), self.client.access.is_undecided);
-        self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
-        if was_undecided && let Some(name) = self.stream.session().and_then(Session::user) {
+        let access = renewed.unwrap_or_else(|| users.anonymous_access());
+        self.client.access = users.protect(access, self.client.peer.ip());
+        if was_undecided && let Some(name) = self.certified_user(users) {
             // A certificate authenticates only in the handshake, so the client must reconnect.
             stays_open &= users.admit(&name).is_none();
             self.await_certified_user(users);

@@ -71,9 +71,8 @@ impl Authentication {
         self.choices = hashes.iter().map(|hash| Secret::new(hash.as_bytes().to_vec())).collect();
         self.confirmed = 0;
         let is_valid = hashes.first().is_some_and(|hash| users.default_has_password(hash));
-        self.needs_same_user = !is_valid && !users.allows_anonymous() && users.generation() > 0;
-        let may_be_stored = stored.is_some() || users.generation() == 0;
-        if own.is_none() || !may_be_stored && (self.joins || !self.is_new) {
+        self.needs_same_user = !is_valid && !users.allows_anonymous();
+        if own.is_none() || stored.is_none() && (self.joins || !self.is_new) {
             let is_likely = stored.is_none() && !self.is_new;
             self.choices.insert(if is_likely { 0 } else { hashes.len() }, None);
         }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
+use kvorum_commands::acl::PROTECTED_MODE;
 use kvorum_core::Instant;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
@@ -46,8 +47,6 @@ pub struct ServerContext {
     pub address: String,
     /// Whether `address` follows the connection being served; see [`ServerContext::serve_at`].
     pub advertises_local_address: bool,
-    /// Whether other machines can reach a client port.
-    pub is_reachable: bool,
     /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
     /// The counters of the Memcached port, if any.
@@ -106,7 +105,6 @@ impl ServerContext {
             shards: Shards::new(&address),
             address,
             redis: RedisSettings::default(),
-            is_reachable: false,
             resp_port: None,
             memcached: None,
             discovery: Discovery::default(),
@@ -150,16 +148,20 @@ impl ServerContext {
 
     /// Whether remote clients get the permissions of `default` without authentication.
     pub fn is_open(&self) -> bool {
-        self.is_reachable && self.users.allows_anonymous()
+        let protection = self.users.protection;
+        protection.is_exposed && !protection.is_on() && self.users.allows_anonymous()
     }
 
-    /// Warns if the node is open to remote clients, or if no user can authenticate.
+    /// Warns if the node is open to remote clients or refuses them, or if no user can authenticate.
     pub fn warn_about_access(&self) {
         if self.is_open() {
             log::warn!(
-                "this node accepts clients from other machines without authentication; create a \
-                 user with `kvorum user add`, or start with --password-file"
+                "this node accepts clients from other machines without authentication; start with \
+                 --password-file, or without --protected-mode=false"
             );
+        }
+        if self.users.protection.is_exposed && self.users.is_protected() && self.users.are_known() {
+            log::warn!("{PROTECTED_MODE}");
         }
         if !self.users.can_authenticate() {
             log::warn!(

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::acl::{DEFAULT, USERS_OUTDATED, uses_leases};
+use kvorum_commands::acl::{DEFAULT, PROTECTED_MODE, USERS_OUTDATED, uses_leases};
 use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
@@ -342,6 +342,9 @@ impl ClientState {
                 }
                 Some(Login::UsersOutdated) => {
                     Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED }
+                }
+                Some(Login::ProtectedMode) => {
+                    Response::Error { code: ErrorCode::Denied, message: PROTECTED_MODE }
                 }
                 Some(Login::TooMany) => {
                     Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }

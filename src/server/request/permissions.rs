@@ -1,7 +1,9 @@
 //! Authentication and authorization of a connection, for all protocols. Each command of a
 //! restricted user is checked; unrestricted users skip the check.
 
-use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal, USERS_OUTDATED};
+use kvorum_commands::acl::{
+    self, Context, Denial, EtcdUse, PROTECTED_MODE, Reason, Refusal, USERS_OUTDATED,
+};
 use kvorum_core::Instant;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
@@ -35,6 +37,8 @@ pub enum Login {
     Denied,
     /// This node cannot accept the password, but its users may be outdated.
     UsersOutdated,
+    /// The user has no password, and the client does not connect over loopback.
+    ProtectedMode,
     /// The user has reached its connection limit.
     TooMany,
 }
@@ -203,7 +207,9 @@ impl ClientState {
             return Some(self.log_in_as_group(turn, password));
         }
         let users = &mut turn.server.users;
-        let hashes = users.hashes(name, password);
+        // The user may have got a password that this node has yet to apply, as an unknown one may.
+        let is_refused = users.refuses_login(name, self.peer.ip());
+        let hashes = if is_refused { Some(Vec::new()) } else { users.hashes(name, password) };
         let kind: &[u8] = if hashes.is_some() { b"passwords" } else { b"nopass" };
         let known = hashes.iter().flatten().map(|hash| hash.as_bytes());
         let digest = users.digest([name, password, kind].into_iter().chain(known));
@@ -246,6 +252,7 @@ impl ClientState {
                 let name =
                     str::from_utf8(name).ok().filter(|_| users.has(name)).unwrap_or("(unknown)");
                 let (login, cause) = match users.logins.has_caught_up() && !users.lacks_data() {
+                    true if is_refused => (Login::ProtectedMode, "protected mode"),
                     true if is_changing => (Login::UsersOutdated, "the password is being replaced"),
                     true => (Login::Denied, "wrong password or unknown user"),
                     false => (Login::UsersOutdated, "this node has no data or no leader"),
@@ -410,6 +417,9 @@ pub fn refusal_response<'w>(refusal: &Refusal, message: &'w mut String) -> Respo
         },
         Refusal::UsersOutdated => {
             Response::Error { code: ErrorCode::NoLeader, message: USERS_OUTDATED }
+        }
+        Refusal::ProtectedMode => {
+            Response::Error { code: ErrorCode::Denied, message: PROTECTED_MODE }
         }
         Refusal::Denied(denial) => {
             *message = denial.to_string();

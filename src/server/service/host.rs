@@ -288,6 +288,11 @@ impl<'a> Client<'a> {
         &self.state.access
     }
 
+    /// Returns an anonymous `access`, unless protected mode withholds it from this client.
+    pub fn protect(&self, host: &Host<'_>, access: Access) -> Access {
+        host.users().protect(access, self.state.peer.ip())
+    }
+
     /// Returns how far the `held` bytes of its incomplete requests may grow.
     pub fn input_bytes_max(&self, host: &Host<'_>, held: usize) -> usize {
         host.turn.server.buffers.inbox_bytes_max(self.state.memory_left(), held)

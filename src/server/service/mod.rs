@@ -16,7 +16,7 @@ use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::{ErrorCode, Response};
 
 pub use crate::admission::TOO_MANY_OF_USER;
-pub use crate::auth::{Access, EtcdNeed, is_same_secret, sha256};
+pub use crate::auth::{Access, EtcdNeed, is_remote, is_same_secret, sha256};
 pub use crate::clock::monotonic;
 pub use crate::discovery::member_changes::NOT_IN_SYNC;
 pub use crate::output::{Grant, OutputMemory, free_later, response_bytes_max};

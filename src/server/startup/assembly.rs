@@ -24,7 +24,7 @@ use super::endpoints;
 use super::error::ServeError;
 use super::ports::Ports;
 use crate::admission::ClientTls;
-use crate::auth::{OwnPassword, Users};
+use crate::auth::{FORMER_CLIENTS, OwnPassword, Protection, Users};
 use crate::clock;
 use crate::disks::Disks;
 use crate::logging::{AuditFile, AuditLog};
@@ -84,7 +84,6 @@ impl Prepared {
         let mut peers = self.peers_config(&config, &address, guesses)?;
         let Prepared { credentials, opened, mut ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
-        let is_reachable = ports.are_exposed();
         let undecided = data.recovery.undecided_users();
         warn_of_shared_eviction(&settings);
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
@@ -116,11 +115,11 @@ impl Prepared {
         }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, undecided);
-        if let Some(peers) = &mut peers {
-            peers.authentication.follow(&users);
-        }
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
-        server.is_reachable = is_reachable;
+        protect(&mut server, &settings, ports.are_exposed(), &node)?;
+        if let Some(peers) = &mut peers {
+            peers.authentication.follow(&server.users);
+        }
         server.redis = settings.redis;
         server.values = values;
         server.control.settings.resident_max = settings.resident_max;
@@ -196,6 +195,24 @@ impl Prepared {
             http_port: self.ports.http.as_ref().map_or(0, |http| http.advertised(address)),
             disk: Arc::clone(disk),
         }))
+    }
+}
+
+/// Applies the settings for clients without a password. Refuses an upgrade that would lock clients
+/// out, before this node lets the cluster version rise.
+fn protect(
+    server: &mut ServerContext,
+    settings: &Settings,
+    is_exposed: bool,
+    node: &Node,
+) -> Result<(), ServeError> {
+    let (mode, ignores_certificates) = (settings.protected_mode, !settings.tls_cert_login);
+    server.users.protection = Protection { mode, is_exposed, ignores_certificates };
+    server.control.settings.is_protected = server.users.protection.is_on();
+    server.users.reload(node);
+    match server.users.refuses_former_clients(node) {
+        true => Err(ServeError::system("start")(std::io::Error::other(FORMER_CLIENTS))),
+        false => Ok(()),
     }
 }
 

@@ -12,6 +12,7 @@ use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::admin::{MachineMonitor, MonitorHandle, StatusResponder};
+use crate::auth::is_remote;
 use crate::console::Console;
 use crate::frontends::dns::Dns;
 use crate::listener::Listener;
@@ -179,8 +180,9 @@ impl Ports {
         let others =
             [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached, &self.consul];
         let listeners = std::iter::once(&self.clients).chain(others.into_iter().flatten());
-        let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
-        addresses.any(|address| !address.ip().to_canonical().is_loopback())
+        let addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
+        let dns = self.dns.as_ref().map(|dns| dns.address);
+        addresses.map(|address| address.ip()).chain(dns).any(is_remote)
     }
 }
 

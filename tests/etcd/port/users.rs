@@ -151,3 +151,49 @@ fn a_certificate_selects_the_user() {
     let error = get("ada").try_send(&node.client()).unwrap_err();
     assert_eq!(error.status(), Some((3, "etcdserver: user name is empty")));
 }
+
+#[test]
+fn an_anonymous_client_cannot_reopen_the_keyspace_at_the_client_port() {
+    for rule in ["etcdlogin", "resetetcd"] {
+        let node = Node::start(&[]);
+        let admin = log_in(&node, "admin", "~* &* +@all etcd~*");
+        assert_eq!(node.redis(&format!("ACL SETUSER default {rule}")), "+OK");
+        put("secret", "v").send(&admin);
+        for command in ["ACL SETUSER default etcdnologin", "ACL SETUSER eve on", "ACL LIST"] {
+            assert!(node.redis(command).starts_with("-NOPERM"), "{rule}: {command}");
+        }
+        let mut client = Resp::connect(node.server.address());
+        let replies = client.pipeline(&["AUTH default any", "ACL SETUSER eve on"]);
+        assert!(replies[1].starts_with("-NOPERM"), "{rule}: {replies:?}");
+        let backup = kvorum().args(["backup", "-", "--servers", node.server.address()]).run();
+        assert!(!backup.status.success() && backup.stdout.is_empty(), "{rule}");
+        for command in ["SET k v", "EVAL return(1) 0", "CONFIG GET port", "CLIENT LIST", "ROLE"] {
+            assert!(!node.redis(command).starts_with('-'), "{rule}: {command}");
+        }
+        let reopen = ["AUTH admin secret", "ACL SETUSER default resetetcd etcd~*"];
+        assert_eq!(client.pipeline(&reopen), ["+OK "; 2]);
+        assert_eq!(node.redis("ACL SETUSER eve on"), "+OK");
+    }
+}
+
+#[test]
+fn the_default_user_loses_the_keyspace_with_the_redis_keys() {
+    let node = Node::start(&[]);
+    log_in(&node, "admin", "~* &* +@all");
+    let mut admin = Resp::connect(node.server.address());
+    admin.pipeline(&["AUTH admin secret"]);
+    for (rules, may_read, may_write) in [
+        ("-flushall -set -get", true, true),
+        ("-@all +@read +@write", true, true),
+        ("resetkeys -@all etcd~*", true, true),
+        ("-@write", true, false),
+        ("resetkeys ~cache:*", false, false),
+        ("-@all etcd~public/*", false, false),
+    ] {
+        let change = format!("ACL SETUSER default {rules}");
+        let changes = ["ACL SETUSER default reset on nopass ~* +@all etcd~*", &change];
+        assert_eq!(admin.pipeline(&changes), ["+OK "; 2]);
+        assert_eq!(get("k").try_send(&node.client()).is_ok(), may_read, "{rules}");
+        assert_eq!(put("k", "v").try_send(&node.client()).is_ok(), may_write, "{rules}");
+    }
+}

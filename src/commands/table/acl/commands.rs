@@ -235,13 +235,15 @@ pub fn changed_default(before: &User, args: Arguments<'_>) -> Option<User> {
     if args.len() < 3 || !is(args.get(1), "setuser") || args.get(2) != DEFAULT.as_bytes() {
         return None;
     }
-    let mut user = before.clone();
-    modifiers(args).ok()?.iter().try_for_each(|modifier| user.change(modifier)).ok()?;
+    let (mut user, modifiers) = (before.clone(), modifiers(args).ok()?);
+    modifiers.iter().try_for_each(|modifier| user.change(modifier)).ok()?;
+    user.narrow_initial_etcd_rule(before, &modifiers);
     Some(user)
 }
 
 /// Returns whether a user can authenticate and change users.
-fn administers(user: &User) -> bool {
+#[must_use]
+pub fn administers(user: &User) -> bool {
     let can_log_in = user.needs_no_password() || user.passwords().len() > 0;
     user.is_on() && can_log_in && user.permits_administration().is_ok()
 }
@@ -278,6 +280,12 @@ fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
     if let Err(text) = apply(&mut user, &modifiers, keys.cluster_version()) {
         reply.error(&text);
         return Ok(());
+    }
+    if name == DEFAULT
+        && Rules::of(keys.cluster_version()).is_closed_by_default
+        && let Some(before) = &before
+    {
+        user.narrow_initial_etcd_rule(before, &modifiers);
     }
     if before.as_ref().is_some_and(administers)
         && !administers(&user)

@@ -10,7 +10,7 @@
 //! authentication is required.
 //!
 //! From cluster version 10 on, `etcdlogin` and `etcdnologin` on the `default` user decide whether
-//! the etcd port serves anonymous clients, whatever the other ports do.
+//! the etcd port serves anonymous clients, whether or not the other ports do.
 
 use super::user::ModifierError;
 
@@ -200,6 +200,15 @@ impl EtcdGrants {
             }
         }
         Ok(())
+    }
+
+    /// Removes one operation from the pattern `*`.
+    pub(super) fn revoke_whole_keyspace(&mut self, usage: EtcdUse) {
+        for grant in self.grants.iter_mut().filter(|grant| grant.start.is_empty()) {
+            grant.reads &= usage != EtcdUse::Read;
+            grant.writes &= usage != EtcdUse::Write;
+        }
+        self.grants.retain(|grant| grant.reads || grant.writes);
     }
 
     pub(super) fn revoke_role(&mut self, role: &[u8]) -> bool {

@@ -21,8 +21,9 @@ mod sentinel;
 mod usage;
 mod user;
 
-pub use crate::denials::{Context, DEFAULT, Denial, Denials, Reason, Refusal, USERS_OUTDATED};
-pub use commands::{changed_default, is_malformed_setuser};
+pub use crate::denials::{Context, DEFAULT, Denial, Denials, Reason, Refusal};
+pub use crate::denials::{PROTECTED_MODE, USERS_OUTDATED};
+pub use commands::{administers, changed_default, is_malformed_setuser};
 pub use etcd::{EtcdGrants, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE};
 pub use leases::uses_leases;
 pub use requests::in_name_of;

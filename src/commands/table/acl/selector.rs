@@ -1,7 +1,7 @@
 //! An ACL selector: a set of rules on commands, keys and channels.
 
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
-use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::resp::{Args, Arguments};
 
 use super::categories_in;
 use super::databases::{Databases, changes_shared_code};
@@ -163,6 +163,20 @@ impl Selector {
         let sign = if allows { '+' } else { '-' };
         self.rules.push(format!("{sign}{name}").into());
         Ok(())
+    }
+
+    /// Denies the category `@admin`, except for the reports that client libraries ask for.
+    pub(super) fn deny_administration(&mut self) {
+        let kept = ["client|list", "config|get"].into_iter().filter(|name| self.has_command(name));
+        let kept = Vec::from_iter(kept.map(|name| format!("+{name}").into()));
+        self.rules.push("-@admin".into());
+        self.rules.extend(kept);
+    }
+
+    /// Whether it allows a command such as `get` or `config|get`, whatever its keys are.
+    pub(super) fn has_command(&self, name: &str) -> bool {
+        let row = find(name.as_bytes(), NEWEST);
+        row.is_some_and(|row| self.permits_command(row, Args::new().of(&[])))
     }
 
     /// Whether a command passes with its arguments.

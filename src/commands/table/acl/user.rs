@@ -6,9 +6,9 @@ use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Args, Arguments};
 
-use super::EtcdGrants;
 use super::etcd::ROOT_ROLE;
 use super::selector::{STORED, Selector, check_pattern};
+use super::{EtcdGrants, EtcdUse};
 use crate::denials::{Denial, Reason};
 use crate::glob::matches_ignore_case;
 use crate::spec::CommandSpec;
@@ -351,6 +351,41 @@ impl User {
     #[must_use]
     pub fn etcd(&self) -> &EtcdGrants {
         &self.etcd
+    }
+
+    /// Takes the etcd pattern `*` from the `default` user, as far as the `modifiers` that have
+    /// changed `before` take the Redis keys, unless they grant it again. No operator has asked for
+    /// the pattern with which that user starts.
+    pub(super) fn narrow_initial_etcd_rule(&mut self, before: &User, modifiers: &[Vec<u8>]) {
+        if modifiers.iter().any(|word| EtcdGrants::is_rule(word) && word.ends_with(b"~*")) {
+            return;
+        }
+        // Each use has two commands, so that denying a single command changes nothing else.
+        let reads: [&[&[u8]]; 2] = [&[b"GET", b"*"], &[b"HGET", b"*", b"f"]];
+        let writes: [&[&[u8]]; 2] = [&[b"SET", b"*", b"v"], &[b"HSET", b"*", b"f", b"v"]];
+        for (usage, commands) in [(EtcdUse::Read, reads), (EtcdUse::Write, writes)] {
+            let has_keys =
+                |user: &User| commands.iter().any(|it| user.permits_words(it, 0).is_ok());
+            if has_keys(before) && !has_keys(self) {
+                self.etcd.revoke_whole_keyspace(usage);
+            }
+        }
+    }
+
+    /// Returns the user without the commands that administer the server.
+    #[must_use]
+    pub fn without_administration(mut self) -> User {
+        [&mut self.root]
+            .into_iter()
+            .chain(&mut self.others)
+            .for_each(Selector::deny_administration);
+        self
+    }
+
+    /// Returns whether the root selector allows a command such as `get` or `config|get`.
+    #[must_use]
+    pub fn has_command(&self, name: &str) -> bool {
+        self.root.has_command(name)
     }
 
     /// Returns whether any rule concerns Redis commands, keys or channels.

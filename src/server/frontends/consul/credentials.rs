@@ -2,7 +2,7 @@
 //! connection among users.
 
 use kvorum_commands::AuditClass;
-use kvorum_commands::acl::{DEFAULT, USERS_OUTDATED};
+use kvorum_commands::acl::{DEFAULT, PROTECTED_MODE, USERS_OUTDATED};
 use kvorum_consul::Response;
 use kvorum_protocol::ErrorCode;
 
@@ -42,7 +42,9 @@ impl Credentials {
         token: &str,
     ) -> Result<Option<Access>, Response> {
         let (users, generation) = (host.users(), host.users().generation());
-        let anonymous = Some(users.anonymous_access()).filter(|it| !it.needs_login());
+        let access = client.protect(host, users.anonymous_access());
+        let is_protected = access.is_protected;
+        let anonymous = Some(access).filter(|it| !it.needs_login());
         match self.accepted(host, token) {
             Some(Accepted { is_anonymous: true, .. }) => return Ok(anonymous),
             Some(_) => return Ok(Some(client.access().without_quota())),
@@ -78,6 +80,7 @@ impl Credentials {
             match certified {
                 Some(access) => client.switch_user(host, access),
                 None if may_have_user && !users.are_known() => Login::UsersOutdated,
+                None if is_protected => Login::ProtectedMode,
                 None => Login::Denied,
             }
         };
@@ -91,6 +94,7 @@ impl Credentials {
             Login::UsersOutdated => {
                 Err(Response::text(500, format!("No cluster leader: {USERS_OUTDATED}")))
             }
+            Login::ProtectedMode => Err(Response::denied(PROTECTED_MODE)),
             Login::Denied if anonymous.is_some() => accept(true, anonymous),
             Login::Denied if token.is_empty() => {
                 Err(Response::denied("send USER:PASSWORD as the token"))

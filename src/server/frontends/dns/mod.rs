@@ -56,6 +56,8 @@ pub struct Dns {
     /// The address of this machine, for a single node.
     pub address: IpAddr,
     list_servers_at: Instant,
+    /// The generation of the users for which the thread knows about protected mode.
+    users_generation: Option<u64>,
     /// Always empty: the thread owns the connections.
     woken: Vec<u64>,
 }
@@ -81,6 +83,7 @@ impl Dns {
             retry_at: Instant::default(),
             address: addresses[0].ip(),
             list_servers_at: Instant::default(),
+            users_generation: None,
             woken: Vec::new(),
         })
     }
@@ -114,6 +117,10 @@ impl Service for Dns {
     }
 
     fn advance(&mut self, host: &mut Host<'_>) {
+        let generation = Some(host.users().generation());
+        if std::mem::replace(&mut self.users_generation, generation) != generation {
+            self.shared.is_protected.store(host.users().is_protected(), Ordering::Release);
+        }
         if self.progress == Progress::Starting && host.node().leader().is_some() {
             self.progress = match host.barrier(0) {
                 Ok(ReadOutcome::Ready(..)) => Progress::Following,

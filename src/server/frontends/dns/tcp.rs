@@ -1,6 +1,7 @@
 //! DNS over TCP: each message follows its 16-bit length.
 
 use std::io::{self, ErrorKind, Read, Write};
+use std::net::IpAddr;
 use std::time::Instant;
 
 use kvorum_consul::dns::{QUERY_BYTES_MAX, Transport};
@@ -15,6 +16,7 @@ const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 pub struct Connection {
     socket: TcpStream,
+    client: IpAddr,
     input: Vec<u8>,
     /// The unsent part of one reply.
     output: Vec<u8>,
@@ -23,19 +25,31 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(mut socket: TcpStream, registry: &Registry, token: Token) -> io::Result<Connection> {
+    pub fn new(
+        mut socket: TcpStream,
+        client: IpAddr,
+        registry: &Registry,
+        token: Token,
+    ) -> io::Result<Connection> {
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER_BYTES)?;
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        Ok(Connection { socket, input: Vec::new(), output: Vec::new(), used_at: Instant::now() })
+        Ok(Connection {
+            socket,
+            client,
+            input: Vec::new(),
+            output: Vec::new(),
+            used_at: Instant::now(),
+        })
     }
 
     /// Answers at most one query. Any error but `WouldBlock` ends the connection.
     pub fn step(&mut self, answers: &mut Answers) -> io::Result<()> {
         if self.output.is_empty() {
             let end = self.receive()?;
-            let reply =
-                answers.reply(&self.input[2..end], Transport::Tcp).ok_or(ErrorKind::InvalidData)?;
+            let reply = answers
+                .reply(&self.input[2..end], self.client, Transport::Tcp)
+                .ok_or(ErrorKind::InvalidData)?;
             self.output.extend(
                 u16::try_from(reply.len()).expect("a reply fits its transport").to_be_bytes(),
             );

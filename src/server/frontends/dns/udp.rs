@@ -77,7 +77,7 @@ fn answer(
         Some(client) => client.ip().into(),
         None => client.as_sockaddr_in6()?.ip().into(),
     };
-    let reply = answers.reply(query.iovs().next()?, Transport::Udp(source))?;
+    let reply = answers.reply(query.iovs().next()?, source, Transport::Udp(source))?;
     let mut destination = query.cmsgs().ok()?.next();
     // The routing table chooses the interface.
     let control = match &mut destination {

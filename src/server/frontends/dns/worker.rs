@@ -1,7 +1,7 @@
 //! The event loop of the DNS thread. Each ready socket gets a bounded amount of work per iteration.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
@@ -14,7 +14,7 @@ use slab::Slab;
 
 use super::tcp::Connection;
 use super::udp::{self, Datagrams};
-use crate::service::spawn_thread;
+use crate::service::{is_remote, spawn_thread};
 
 /// The most TCP connections. A further one replaces the one that has been idle longest.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -35,6 +35,8 @@ type Counts = [AtomicU64; Code::BadVers as usize + 1];
 pub struct Shared {
     pub waker: Waker,
     pub is_stopped: AtomicBool,
+    /// Whether only loopback clients are served.
+    pub is_protected: AtomicBool,
     pub udp: Counts,
     pub tcp: Counts,
 }
@@ -52,9 +54,13 @@ impl Answers {
         queued.for_each(|update| self.responder.update(update));
     }
 
-    pub fn reply(&mut self, query: &[u8], transport: Transport) -> Option<&[u8]> {
+    pub fn reply(&mut self, query: &[u8], client: IpAddr, transport: Transport) -> Option<&[u8]> {
         self.update();
-        let (code, reply) = self.responder.answer(query, transport)?;
+        let is_refused = is_remote(client) && self.shared.is_protected.load(Ordering::Acquire);
+        let (code, reply) = match is_refused {
+            true => self.responder.refuse(query),
+            false => self.responder.answer(query, transport),
+        }?;
         let counts =
             if let Transport::Tcp = transport { &self.shared.tcp } else { &self.shared.udp };
         counts[code as usize].fetch_add(1, Ordering::Relaxed);
@@ -75,9 +81,9 @@ pub fn spawn(
     for (token, socket) in (FIRST_UDP..).zip(&mut sockets) {
         poll.registry().register(socket, Token(token), Interest::READABLE)?;
     }
-    let (waker, (is_stopped, udp, tcp)) =
+    let (waker, (is_stopped, is_protected, udp, tcp)) =
         (Waker::new(poll.registry(), Token(WAKER))?, Default::default());
-    let shared = Arc::new(Shared { waker, is_stopped, udp, tcp });
+    let shared = Arc::new(Shared { waker, is_stopped, is_protected, udp, tcp });
     let handle = Arc::clone(&shared);
     spawn_thread("kvorum-dns", move || {
         let answers =
@@ -137,14 +143,14 @@ impl<L: Listen> Worker<L> {
     }
 
     fn accept(&mut self) -> io::Result<()> {
-        let Some((socket, _)) = self.listener.accept()? else { return Ok(()) };
+        let Some((socket, client)) = self.listener.accept()? else { return Ok(()) };
         if self.connections.len() == CONNECTIONS_MAX
             && let Some((slot, _)) = self.connections.iter().min_by_key(|(_, it)| it.used_at)
         {
             self.connections.remove(slot);
         }
         let token = Token(self.connections.vacant_key());
-        if let Ok(connection) = Connection::new(socket, self.poll.registry(), token) {
+        if let Ok(connection) = Connection::new(socket, client.ip(), self.poll.registry(), token) {
             self.connections.insert(connection);
         }
         Ok(())

@@ -47,12 +47,16 @@ impl Credentials {
         token: Option<&[u8]>,
         client: &mut Client<'_>,
         host: &mut Host<'_>,
-    ) -> Result<Rc<Access>, Error> {
+    ) -> Result<Rc<Access>, Status> {
         let (users, generation) = (host.users(), host.users().generation());
         let users_are_known = users.are_known();
         let Some(token) = token else {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
-                let anonymous = Some(users.anonymous_etcd_access()).filter(|it| !it.needs_login());
+                let access = client.protect(host, users.anonymous_etcd_access());
+                if access.is_protected && users_are_known {
+                    return Err(Status::PROTECTED_MODE);
+                }
+                let anonymous = Some(access).filter(|it| !it.needs_login());
                 // This lifts the limits of a connection that has yet to authenticate.
                 if let Some(access) = anonymous.as_ref().filter(|_| client.access().needs_login()) {
                     count_connection(access, client, host)?;
@@ -62,7 +66,7 @@ impl Credentials {
                     Some(_) => Error::PermissionDenied,
                     None => Error::UserEmpty,
                 };
-                return anonymous.map(Rc::new).ok_or(error);
+                return anonymous.map(Rc::new).ok_or(error.into());
             };
             // The user has been created or enabled since the handshake.
             if !client.access().has_logged_in() {
@@ -84,9 +88,9 @@ impl Credentials {
     }
 }
 
-fn for_etcd(access: Access, host: &Host<'_>) -> Result<Rc<Access>, Error> {
+fn for_etcd(access: Access, host: &Host<'_>) -> Result<Rc<Access>, Status> {
     let access = host.users().for_etcd(access);
-    if access.needs_login() { Err(Error::PermissionDenied) } else { Ok(Rc::new(access)) }
+    if access.needs_login() { Err(Error::PermissionDenied.into()) } else { Ok(Rc::new(access)) }
 }
 
 /// Applies the quotas of a user to the connection, and makes CLIENT LIST show that user.
@@ -106,14 +110,14 @@ pub struct Caller {
     token: Option<Box<[u8]>>,
     /// The generation of the users for which `access` is valid.
     generation: Option<u64>,
-    access: Result<Rc<Access>, Error>,
+    access: Result<Rc<Access>, Status>,
     /// Whether the users have changed since the call began.
     has_changed: bool,
 }
 
 impl Caller {
     pub fn new(token: Option<Box<[u8]>>) -> Caller {
-        Caller { token, generation: None, access: Err(Error::UserEmpty), has_changed: false }
+        Caller { token, generation: None, access: Err(Error::UserEmpty.into()), has_changed: false }
     }
 
     /// Identifies the user again if the users have changed, and returns whether they have. An
@@ -140,21 +144,21 @@ impl Caller {
     }
 
     /// Returns the user's permissions for a write that outlasts this step of the call.
-    pub fn share(&self) -> Result<Rc<Access>, Error> {
+    pub fn share(&self) -> Result<Rc<Access>, Status> {
         self.access.clone()
     }
 
     /// Whether the call has no user, but may have one in a later state.
     pub fn has_unknown_user(&self) -> bool {
-        matches!(
-            self.access,
-            Err(Error::InvalidAuthToken | Error::PermissionDenied | Error::NoLeader)
-        )
+        let errors = [Error::InvalidAuthToken, Error::PermissionDenied, Error::NoLeader];
+        self.access.as_ref().is_err_and(|status| {
+            *status == Status::PROTECTED_MODE || errors.map(Status::from).contains(status)
+        })
     }
 
     /// Returns the user's permissions, or the reason why the call has no user.
-    pub fn access(&self) -> Result<&Access, Error> {
-        self.access.as_deref().map_err(|error| *error)
+    pub fn access(&self) -> Result<&Access, Status> {
+        self.access.as_deref().map_err(Status::clone)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use kvorum_etcd::{Code, Error};
 
+use kvorum_commands::acl::PROTECTED_MODE;
 use kvorum_core::Refusal;
 use kvorum_core::conditions::Conditions;
 
@@ -45,6 +46,9 @@ impl Status {
     /// The credentials of a long call are no longer valid. Clients reopen it after this code.
     pub const USER_CHANGED: Status =
         Status::fixed(Code::Unavailable, "kvorum: the user has changed; authenticate again");
+
+    /// A remote client has presented no password.
+    pub const PROTECTED_MODE: Status = Status::fixed(Code::PermissionDenied, PROTECTED_MODE);
 
     /// The node's group does not have the keyspace.
     pub const NOT_ROOT: Status = Status::fixed(

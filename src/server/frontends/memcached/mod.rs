@@ -11,7 +11,7 @@ mod values;
 
 use std::rc::Rc;
 
-use kvorum_commands::acl::USERS_OUTDATED;
+use kvorum_commands::acl::{PROTECTED_MODE, USERS_OUTDATED};
 use kvorum_commands::command_of;
 use kvorum_memcached::{
     Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, RequestResult,
@@ -266,6 +266,12 @@ impl MemcachedFrontend {
                 if exchange.client.access.is_undecided =>
             {
                 self.refuse(exchange, ErrorCode::NoLeader, USERS_OUTDATED)?;
+                Err(Pause::Close)
+            }
+            Action::Reply(RequestResult::Failed(_)) | Action::Close(RequestResult::Failed(_))
+                if exchange.client.access.is_protected =>
+            {
+                self.refuse(exchange, ErrorCode::Denied, PROTECTED_MODE)?;
                 Err(Pause::Close)
             }
             Action::Reply(outcome) | Action::Close(outcome) => {

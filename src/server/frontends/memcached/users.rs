@@ -1,5 +1,6 @@
 //! The requests that depend on the client's user: logins and `flush_all`.
 
+use kvorum_commands::acl::PROTECTED_MODE;
 use kvorum_commands::command_of;
 use kvorum_memcached::{Encoder, Failure, Keys, Operation, RequestResult};
 use kvorum_protocol::command::Call;
@@ -23,11 +24,16 @@ impl MemcachedFrontend {
     ) -> Result<bool, Pause> {
         let request = Request::Auth { user, password: Password(password) };
         let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
+        // A client that expects an open server may have sent an item.
+        let failure = match exchange.client.access.is_protected {
+            true => Failure::Refused(ErrorCode::Denied, PROTECTED_MODE),
+            false => Failure::WrongPassword,
+        };
         let mut is_wrong = false;
         let emit = |response: &Response<'_>, _: Option<&Item>| {
             is_wrong = matches!(response, Response::Error { code: ErrorCode::Denied, .. });
             encoder.finish(match is_wrong {
-                true => RequestResult::Failed(Failure::WrongPassword),
+                true => RequestResult::Failed(failure),
                 false => RequestResult::of(response, |_| {}),
             });
         };

@@ -2,7 +2,7 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered. The commands
 //! after it wait too, unless it is [deferred](super::reports).
 
-use kvorum_commands::acl::USERS_OUTDATED;
+use kvorum_commands::acl::{PROTECTED_MODE, USERS_OUTDATED};
 use kvorum_commands::{
     After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
     code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
@@ -38,14 +38,20 @@ fn login_error(
     login: Option<Login>,
 ) -> Option<(ErrorCode, String)> {
     let users = &turn.server.users;
+    let is_hello = args.get(0).eq_ignore_ascii_case(b"HELLO");
+    let protected =
+        || Some((ErrorCode::Denied, rejection(true, ErrorCode::Denied, PROTECTED_MODE)));
     let is_outdated = match login {
+        Some(Login::ProtectedMode) => return protected(),
         Some(Login::TooMany) => {
             return Some((ErrorCode::Busy, rejection(true, ErrorCode::Busy, TOO_MANY_OF_USER)));
         }
         // `AUTH password` would reply that no password is configured.
         Some(Login::Done) => args.len() == 2 && users.lacks_data() && users.allows_anonymous(),
         Some(login) => login == Login::UsersOutdated,
-        None => client.access.is_undecided && args.get(0).eq_ignore_ascii_case(b"HELLO"),
+        None if client.access.is_undecided => is_hello,
+        None if client.access.is_protected && is_hello => return protected(),
+        None => false,
     };
     is_outdated.then(|| (ErrorCode::NoLeader, format!("-TRYAGAIN {USERS_OUTDATED}\r\n")))
 }
@@ -150,7 +156,8 @@ impl RespFrontend {
             turn.count_refusal(code);
         }
         if role_of(args.get(0)) == Role::Reset {
-            client.access = turn.server.users.anonymous_access();
+            let users = &turn.server.users;
+            client.access = users.protect(users.anonymous_access(), client.peer.ip());
             kvorum_crash::set_user(client.id, client.user());
         }
         match after {

@@ -224,7 +224,7 @@ impl Clients {
             }
         }
         self.connections.insert(|id| {
-            let access = users.anonymous_access();
+            let access = users.protect(users.anonymous_access(), peer.ip());
             let mut client = ClientState::new(id, number, peer, now, access);
             client.address_quota = quota;
             Connection::new(stream, port, client, rejection)

@@ -115,8 +115,8 @@ pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
         check_version(host)?;
         if host.users().allows_anonymous() {
             log::warn!(
-                "etcd clients must now authenticate, but the client port still serves the default \
-                 user without a password; to close it, run `kvorum user set default off`"
+                "etcd clients and administrators must now authenticate; to close the Redis keys \
+                 too, run `kvorum user set --user root default off`"
             );
         }
         Ok(set_user(DEFAULT, ["etcdlogin"]))

@@ -46,6 +46,9 @@ impl Task for Authenticating {
                 None => return Ok(Step::AwaitPassword),
                 Some(Login::Done) => (DONE, Ok(())),
                 Some(Login::Denied) => (ErrorCode::Denied.word(), Err(Error::AuthFailed.into())),
+                Some(Login::ProtectedMode) => {
+                    (ErrorCode::Denied.word(), Err(Status::PROTECTED_MODE))
+                }
                 Some(Login::UsersOutdated) => {
                     (ErrorCode::NoLeader.word(), Err(Error::NoLeader.into()))
                 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::support::process::Process;
+use super::process::Process;
 
 pub struct Namespace {
     file: File,
