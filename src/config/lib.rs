@@ -11,7 +11,6 @@ mod container;
 mod error;
 mod flags;
 mod machine;
-mod overrides;
 mod raw;
 pub mod redis_conf;
 mod relaxed;

@@ -197,14 +197,13 @@ fn tls_is_required_and_keeps_its_client_certificates() {
     };
     let flags = certificates.flags("ada");
     assert_eq!([ping(&flags), ping(&flags[4..]), ping(&[])], [true, false, false]);
-    let prompt = |line: &str| {
-        let mut cli = kvorum();
-        cli.args(["cli", "--servers", server.address()]).args(&flags);
-        let output = cli.stdin(fs::File::open(files.write("input", line)).unwrap()).run();
-        String::from_utf8(output.stdout).unwrap()
+    let succeeds = |words: &str| {
+        let mut command = kvorum();
+        command.args(["user", "set", "--servers", server.address()]).args(&flags);
+        command.args(words.split(' ')).run().status.success()
     };
-    assert_eq!(prompt("ACL SETUSER ada on >secret +@all"), "OK\n");
-    assert!(prompt("ACL WHOAMI").contains("default"), "a certificate only opens the connection");
+    assert!(succeeds("ada on >secret ~* +@all") && succeeds("default off"));
+    assert!(!succeeds("default on"), "a certificate only opens the connection");
 }
 
 #[test]

@@ -197,3 +197,10 @@ fn the_default_user_loses_the_keyspace_with_the_redis_keys() {
         assert_eq!(put("k", "v").try_send(&node.client()).is_ok(), may_write, "{rules}");
     }
 }
+
+#[test]
+fn the_default_user_keeps_the_keyspace_below_cluster_version_12() {
+    let node = Node::start(&["--hold-cluster-version=11"]);
+    assert_eq!(node.redis("ACL SETUSER default resetkeys"), "+OK");
+    put("k", "v").send(&node.client());
+}

@@ -167,7 +167,8 @@ impl Selector {
 
     /// Denies the category `@admin`, except for the reports that client libraries ask for.
     pub(super) fn deny_administration(&mut self) {
-        let kept = ["client|list", "config|get"].into_iter().filter(|name| self.has_command(name));
+        let kept =
+            ["client|list", "config|get", "role"].into_iter().filter(|name| self.has_command(name));
         let kept = Vec::from_iter(kept.map(|name| format!("+{name}").into()));
         self.rules.push("-@admin".into());
         self.rules.extend(kept);

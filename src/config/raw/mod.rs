@@ -1,6 +1,8 @@
 //! The raw configuration, merged from the flags of `serve`, the environment, a TOML file and the
 //! defaults in the environment, in that order of precedence. Lists are replaced, not concatenated.
 
+mod overrides;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,7 +11,7 @@ use clap::{ArgAction, Args as _};
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
-use super::{ServeFlags, SettingFlags, closest_name, overrides, redacted, setting_of_redis};
+use super::{ServeFlags, SettingFlags, closest_name, redacted, setting_of_redis};
 
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";

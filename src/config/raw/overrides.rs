@@ -5,10 +5,11 @@ use std::path::Path;
 
 use kvorum_storage::wal::IDENTITY_NAME;
 
-use crate::{ConfigError, Origin, RawConfig, is_wildcard};
+use super::RawConfig;
+use crate::{ConfigError, Origin, is_wildcard};
 
 /// Checks the settings of the file against those that rank `above` it, and against the `defaults`.
-pub(crate) fn check(
+pub(super) fn check(
     above: &RawConfig,
     file: &RawConfig,
     defaults: &RawConfig,
