@@ -202,7 +202,7 @@ fn tls_is_required_and_keeps_its_client_certificates() {
         command.args(["user", "set", "--servers", server.address()]).args(&flags);
         command.args(words.split(' ')).run().status.success()
     };
-    assert!(succeeds("ada on >secret ~* +@all") && succeeds("default off"));
+    assert!(succeeds("ada on >secret ~* +@all") && succeeds("default nocommands"));
     assert!(!succeeds("default on"), "a certificate only opens the connection");
 }
 
