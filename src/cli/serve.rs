@@ -58,7 +58,7 @@ fn check_password_variables(flags: &SettingFlags, config: &Config) -> Result<(),
         Some(_) => {
             (flags.base.password_file.is_none() && is_set(PASSWORD_FILE)).then_some(PASSWORD_FILE)
         }
-        None => default_password_variable().map(|_| PASSWORD),
+        None => default_password_variable().filter(|_| config.join.is_empty()).map(|_| PASSWORD),
     };
     // The pod of a StatefulSet has no environment that is meant for a client.
     if let Some(name) = source.filter(|_| !is_set("KVORUM_STATEFUL_SET")) {

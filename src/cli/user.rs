@@ -190,6 +190,10 @@ fn permissions(flags: &AddFlags) -> Vec<String> {
         let notifications = |it| [format!("&__keyspace@{it}__:*"), format!("&__keyevent@{it}__:*")];
         rules.extend(flags.database.iter().flat_map(notifications));
     }
+    if !flags.database.is_empty() {
+        // Client-side caching with RESP2 needs it. A user gets only the keys that it may read.
+        rules.push("&__redis__:invalidate".into());
+    }
     rules.extend(flags.channel.iter().map(|pattern| format!("&{pattern}")));
     if !has_patterns && flags.database.is_empty() && flags.channel.is_empty() {
         rules.push("&*".into());

@@ -12,7 +12,6 @@ pub(crate) fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
     matches_by(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// Like `matches`, but compares bytes after applying `fold`.
 /// Whether two patterns agree up to the first special character of either.
 pub(crate) fn may_overlap(one: &[u8], other: &[u8]) -> bool {
     let is_literal = |byte: &u8| !b"*?[\\".contains(byte);
@@ -22,6 +21,7 @@ pub(crate) fn may_overlap(one: &[u8], other: &[u8]) -> bool {
         .all(|(one, other)| one == other)
 }
 
+/// Like `matches`, but compares bytes after applying `fold`.
 fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let (mut pattern, mut text) = (pattern, text);
     // The pattern after the last star, and the text that the star has not consumed yet.

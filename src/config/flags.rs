@@ -406,9 +406,10 @@ pub struct ServeFlags {
 
     /// File with the password of the `default` user, like Redis's `requirepass`
     ///
-    /// Without it, KVORUM_PASSWORD has the password, unless KVORUM_USER names another user. The
-    /// cluster stores the password once most voters have it. Without --cluster-secret-file or
-    /// required peer TLS, it also authenticates the peers.
+    /// Without it, KVORUM_PASSWORD has the password, unless the node has --join or KVORUM_USER
+    /// names another user. The cluster stores the password once most voters have it, and ACL LIST
+    /// shows a hash of zeros. Without --cluster-secret-file or required peer TLS, the password also
+    /// authenticates the peers.
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     pub password_file: Option<String>,
 

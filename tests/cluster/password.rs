@@ -50,7 +50,7 @@ fn await_write(cluster: &Cluster, id: usize, password: &str) {
 }
 
 fn await_stored(cluster: &Cluster, password: &str) {
-    cluster.running().for_each(|id| await_reply(cluster, id, password, "ACL LIST", "argon2id"));
+    cluster.running().for_each(|id| await_reply(cluster, id, password, "ACL LIST", "#0000"));
 }
 
 fn await_refusal(cluster: &mut Cluster, id: usize, password: &str, message: &str) {
@@ -108,6 +108,17 @@ fn a_revoked_password_stays_revoked_on_all_members() {
 }
 
 #[test]
+fn the_password_of_one_member_does_not_outlast_its_revocation() {
+    let mut cluster = Cluster::start(3);
+    assert_eq!(run(&cluster, cluster.leader(), "", "ACL SETUSER default >leaked"), "+OK");
+    await_write(&cluster, 3, "leaked");
+    restart(&mut cluster, 3, "leaked");
+    await_reply(&cluster, 1, "leaked", "ACL SETUSER default resetpass >fresh", "+OK");
+    await_write(&cluster, 3, "fresh");
+    await_reply(&cluster, 3, "leaked", "PING", "-WRONGPASS");
+}
+
+#[test]
 fn a_held_cluster_refuses_to_revoke_a_password_that_it_has_not_stored() {
     let flags = ["--hold-cluster-version", "11", "--quorum-timeout-ms", "200"];
     let mut cluster = Cluster::prepare(1, 0, &flags);
@@ -118,7 +129,9 @@ fn a_held_cluster_refuses_to_revoke_a_password_that_it_has_not_stored() {
 
 #[test]
 fn nodes_get_a_password_and_lose_it_one_at_a_time() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::prepare(3, 1, &[]);
+    (1..=3).for_each(|id| cluster.start_node(id));
+    await_write(&cluster, 1, "");
     for id in 1..=3 {
         restart(&mut cluster, id, "correct");
         await_write(&cluster, id, "correct");
@@ -130,8 +143,10 @@ fn nodes_get_a_password_and_lose_it_one_at_a_time() {
         await_write(&cluster, id, "correct");
         assert!(run(&cluster, id, "", "GET card").starts_with("-NOAUTH"));
     }
+    cluster.start_node(4);
+    await_refusal(&mut cluster, 4, "", "the same --password-file");
     await_reply(&cluster, 1, "correct", "ACL SETUSER default nopass", "+OK");
-    (1..=3).for_each(|id| await_write(&cluster, id, ""));
+    (1..=4).for_each(|id| await_write(&cluster, id, ""));
 }
 
 #[test]

@@ -37,6 +37,13 @@ fn the_password_of_a_file_is_an_ordinary_password_of_the_default_user() {
     server.kill();
     server.start_again();
     assert_eq!(accepted(&server), ["fresh", "next"]);
+    // A password that a command has set belongs to the file once the file has it.
+    for password in ["fresh", "next"] {
+        fs::write(&file, password).unwrap();
+        server.kill();
+        server.start_again();
+        assert_eq!(accepted(&server), [password]);
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub enum Job {
     Check { ticket: Ticket, password: Box<[u8]>, hashes: Vec<Box<str>> },
     /// Replaces the passwords in `ACL SETUSER` modifiers with hashes. `hashes` are the user's
     /// current ones.
-    Prepare { ticket: Ticket, modifiers: Vec<Vec<u8>>, hashes: Vec<Box<str>> },
+    Prepare { ticket: Ticket, modifiers: Vec<Vec<u8>>, hashes: Vec<Box<str>>, is_default: bool },
 }
 
 /// Omits the password.
@@ -85,15 +85,16 @@ fn work(job: Job) -> Done {
             let is_correct = hashes.iter().any(|hash| is_hash_of(&password, hash));
             Done::Checked(ticket, is_correct)
         }
-        Job::Prepare { ticket, modifiers, hashes } => {
-            Done::Prepared(ticket, prepare(modifiers, hashes))
+        Job::Prepare { ticket, modifiers, hashes, is_default } => {
+            let hash = if is_default { hash_of_default } else { hash };
+            Done::Prepared(ticket, prepare(modifiers, hashes, hash))
         }
     }
 }
 
 /// `>password` becomes `#hash`, and `<password` becomes `!hash` for each of its hashes. A password
 /// that the user has keeps its hash, so the same command twice changes nothing.
-fn prepare(modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>) -> Vec<Vec<u8>> {
+fn prepare(modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>, hash: fn(&[u8]) -> Box<str>) -> Vec<Vec<u8>> {
     let mut prepared = Vec::new();
     for modifier in modifiers {
         match &modifier[..] {
@@ -121,7 +122,13 @@ fn hash(password: &[u8]) -> Box<str> {
     hash_with_salt(password, &rand::random::<[u8; 16]>())
 }
 
-pub(super) fn hash_with_salt(password: &[u8], salt: &[u8]) -> Box<str> {
+/// Hashes a password of `default`. With one salt, the nodes can compare their `--password-file`,
+/// and a password has the same hash whether it comes from that file or from a command.
+pub(super) fn hash_of_default(password: &[u8]) -> Box<str> {
+    hash_with_salt(password, b"kvorum password file")
+}
+
+fn hash_with_salt(password: &[u8], salt: &[u8]) -> Box<str> {
     let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are valid");
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::default(), params);
     let hash: PasswordHash =
@@ -207,6 +214,7 @@ mod tests {
             let prepared = prepare(
                 words(&["on", ">old", ">new", "<new", "<none", "~>x"]),
                 vec![known.clone()],
+ hash,
             );
             let prepared: Vec<_> =
                 prepared.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();

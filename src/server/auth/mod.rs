@@ -23,7 +23,7 @@ use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::shards::{GROUP_USER, ROOT};
 use kvorum_protocol::{LogIndex, NodeId, Request};
 use kvorum_replica::blocking::Credentials;
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 
 use crate::admission::QuotaHandle;
 use base64::Engine as _;
@@ -51,18 +51,25 @@ struct Account {
     version: LogIndex,
     /// The fingerprint of all users when this one was read.
     users: u64,
+    /// For `default`: the digest of its replicated rules, which lack this node's own password.
+    stored_rules: Option<Digest>,
+}
+
+fn digest_of(user: &User) -> Digest {
+    Sha256::digest(user.rules()).into()
 }
 
 impl Account {
     /// Returns an account with all permissions that is not stored.
     fn implicit(name: &str, users: u64) -> Account {
         let (user, created, version) = (User::initial_default(), LogIndex(0), LogIndex(0));
-        Account { name: name.into(), etcd: user.etcd().clone(), user, created, version, users }
+        Account { name: name.into(), etcd: user.etcd().clone(), user, created, version, users, stored_rules: None }
     }
 
     /// Identifies the user with its present rules and passwords.
     fn delegation(&self) -> String {
-        format!("{DELEGATION}{} {}", sha256(&self.user.rules()), self.name)
+        let digest = self.stored_rules.unwrap_or_else(|| digest_of(&self.user));
+        format!("{DELEGATION}{} {}", hexadecimal(&digest), self.name)
     }
 }
 
@@ -243,6 +250,8 @@ pub struct Users {
     accounts: HashMap<Box<str>, Rc<Account>>,
     /// The users' fingerprint when `accounts` was built.
     seen: Option<u64>,
+    /// The cluster version at that time.
+    cluster_version: u16,
     /// How often `accounts` was built.
     generation: u64,
     /// The user changes at the end of the log at startup, until they are applied or truncated.
@@ -288,6 +297,7 @@ impl Users {
         Users {
             accounts: HashMap::new(),
             seen: None,
+            cluster_version: 0,
             generation: 0,
             undecided,
             lacks_data: true,
@@ -311,6 +321,7 @@ impl Users {
         // While loading, the state has no users, which would grant every client full access.
         !node.replicated().is_loading()
             && (self.seen != Some(node.replicated().users_print())
+                || self.cluster_version != node.cluster_version()
                 || self.has_etcd_data != node.replicated().has_etcd_data()
                 || self.undecided.as_ref().is_some_and(|it| is_decided(it, node))
                 || self.lacks_data && !lacks_data(node))
@@ -330,6 +341,7 @@ impl Users {
     pub fn reload(&mut self, node: &Node) {
         let (store, users) = (node.store(), node.replicated().users_print());
         self.seen = Some(users);
+        self.cluster_version = node.cluster_version();
         self.generation += 1;
         self.has_etcd_data = node.replicated().has_etcd_data();
         self.undecided.take_if(|it| is_decided(it, node));
@@ -342,12 +354,14 @@ impl Users {
         });
         let implicit = || (User::initial_default(), LogIndex(0), LogIndex(0));
         let (default, ..) = stored.entry(DEFAULT.into()).or_insert_with(implicit);
-        let is_alone = node.raft().membership().is_alone() && has_own_users(node);
-        self.apply_own_password(default, is_alone);
+        let stored_default = digest_of(default);
+        self.apply_own_password(default, node);
         for (name, (user, created, version)) in &stored {
             let etcd = user.etcd().with_roles(|role| stored.get(role).map(|(it, ..)| it.etcd()));
             let (user, created, version) = (user.clone(), *created, *version);
-            let account = Account { name: name.clone(), user, etcd, created, version, users };
+            let stored_rules = (&**name == DEFAULT).then_some(stored_default);
+            let account =
+                Account { name: name.clone(), user, etcd, created, version, users, stored_rules };
             accounts.insert(name.clone(), Rc::new(account));
         }
         self.accounts = accounts;
@@ -558,7 +572,10 @@ fn strictest<'a>(applied: &'a User, others: &'a [User]) -> Option<&'a User> {
 
 /// Derives a password for one purpose from a secret.
 pub fn derived_password(secret: &[u8], purpose: &str) -> String {
-    let digest = keyed_hash(secret, [purpose.as_bytes()].into_iter());
+    hexadecimal(&keyed_hash(secret, [purpose.as_bytes()].into_iter()))
+}
+
+fn hexadecimal(digest: &Digest) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -4,20 +4,19 @@
 //! voters have a new one, the leader [stores it](crate::discovery::store_password) in `default`.
 //! So a member without the file is closed too, and an unchanged file does not undo a revocation.
 //!
-//! A node applies its password by itself only while the cluster has stored none, and if it is the
-//! only member.
+//! A node applies its password by itself only in place of `nopass`, if it is the only member, or if
+//! the cluster version is too old to store it.
 
 use std::fmt;
 
 use kvorum_commands::acl::{DEFAULT, User, changed_default};
+use kvorum_core::Node;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 
-use super::hashes::hash_with_salt;
-use super::{Users, derived_password, sha256};
-
-/// All nodes use one salt, so that they can compare their passwords by the hashes.
-const SALT: &[u8] = b"kvorum password file";
+use super::hashes::hash_of_default;
+use super::{Users, derived_password, has_own_users, sha256};
 
 /// What a node keeps of its password.
 pub struct OwnPassword {
@@ -39,7 +38,7 @@ impl OwnPassword {
     /// Hashes a password, which is slow. Returns `None` if it is too long.
     pub fn new(password: &[u8]) -> Option<OwnPassword> {
         (password.len() <= PASSWORD_BYTES_MAX).then(|| OwnPassword {
-            hash: hash_with_salt(password, SALT),
+            hash: hash_of_default(password),
             join_token: derived_password(sha256(password).as_bytes(), "join"),
         })
     }
@@ -104,11 +103,13 @@ impl Users {
     }
 
     /// Notes the stored password, and adds this node's own if that applies.
-    pub(super) fn apply_own_password(&mut self, default: &mut User, is_alone: bool) {
+    pub(super) fn apply_own_password(&mut self, default: &mut User, node: &Node) {
         self.stored_file_password = default.file_password().map(Into::into);
-        if let Some(own) = self.own_password()
-            && (is_alone || self.stored_file_password.is_none())
-        {
+        let can_store = Rules::of(node.cluster_version()).stores_password_file;
+        let applies = default.needs_no_password()
+            || node.raft().membership().is_alone() && has_own_users(node)
+            || !can_store && default.file_password().is_none();
+        if let Some(own) = self.own_password().filter(|_| applies) {
             default.set_file_password(&own.hash);
         }
     }

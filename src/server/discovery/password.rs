@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, PASSWORD_FILE, User};
 use kvorum_core::{Instant, Options};
-use kvorum_protocol::cluster_version::RELEASE_0_1_6;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_6, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, Op};
@@ -56,10 +56,11 @@ pub fn store_password(recorder: &mut Recorder<'_>) {
     recorder.node.write_as(recorder.now, RECORDS, &command, &Options::default(), None);
 }
 
-fn warn_if_overruled(Recorder { now, discovery, .. }: &mut Recorder<'_>, stored: Option<&str>) {
+fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>, stored: Option<&str>) {
     let own = discovery.own.password.as_deref();
     let warn_at = &mut discovery.password.warning_at;
-    if own.zip(stored).is_none_or(|(own, stored)| own == stored) {
+    let can_store = Rules::of(node.cluster_version()).stores_password_file && node.applied().0 > 0;
+    if own.is_none() || own == stored || !can_store {
         *warn_at = None;
     } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
         *warn_at = Some(Instant::NEVER);

@@ -6,12 +6,13 @@
 //! - The hash of the password of `default` takes the place of the secret. A node tries the stored
 //!   one and its own, because the two differ while the password is being replaced.
 //! - A node accepts peers without a secret until its cluster has stored the password, so that nodes
-//!   can get the password one at a time. A node that has started empty has no reason for that.
-//! - If clients must authenticate and there is no such password, or it was revoked, a peer must
-//!   also run as the same user, which can read the data directory anyway.
+//!   can get the password one at a time. A founder of a new cluster has no reason for that.
+//! - If clients must authenticate, a peer that proves no valid password must run as the same user,
+//!   which can read the data directory anyway.
 
 use std::fs;
 
+use kvorum_config::{Config, TlsMode};
 use kvorum_protocol::peer::{Introduction, Reason, Rejection, Secret};
 use mio::net::TcpStream;
 
@@ -26,24 +27,31 @@ pub struct Authentication {
     is_new: bool,
     /// Whether the node joins a cluster, which may have no password.
     joins: bool,
+    /// The hash of the password with which it joins, which may be that of the other nodes.
+    join_password: Option<Box<str>>,
     /// The secrets in the order in which a dialer tries them; `None` stands for no secret.
     choices: Vec<Option<Secret>>,
     /// The choice that a peer has last accepted.
     confirmed: usize,
-    needs_same_user: bool,
+    /// Whether clients must authenticate, and whether the secret is a valid password.
+    is_closed: bool,
+    is_valid: bool,
     /// The generation of the users from which `choices` are.
     generation: Option<u64>,
 }
 
 impl Authentication {
-    pub fn new(secret: Option<Secret>, requires_tls: bool, is_new: bool, joins: bool) -> Self {
+    /// `is_new`: the data directory is empty.
+    pub fn new(config: &Config, secret: Option<Secret>, join_password: Option<Box<str>>, is_new: bool) -> Authentication {
         Authentication {
-            is_fixed: secret.is_some() || requires_tls,
+            is_fixed: secret.is_some() || config.peer_tls == TlsMode::Required,
             is_new,
-            joins,
+            joins: !config.join.is_empty(),
+            join_password,
             choices: vec![secret],
             confirmed: 0,
-            needs_same_user: false,
+            is_closed: false,
+            is_valid: false,
             generation: None,
         }
     }
@@ -66,13 +74,17 @@ impl Authentication {
         self.generation = Some(users.generation());
         let own = users.own_password().map(|it| &*it.hash);
         let stored = users.stored_file_password();
-        let mut hashes = Vec::from_iter(stored.into_iter().chain(own));
+        let mut hashes = Vec::from_iter(stored.into_iter().chain(own).chain(self.join_password.as_deref()));
         hashes.dedup();
         self.choices = hashes.iter().map(|hash| Secret::new(hash.as_bytes().to_vec())).collect();
         self.confirmed = 0;
-        let is_valid = hashes.first().is_some_and(|hash| users.default_has_password(hash));
-        self.needs_same_user = !is_valid && !users.allows_anonymous();
-        if own.is_none() || stored.is_none() && (self.joins || !self.is_new) {
+        self.is_closed = !users.allows_anonymous();
+        self.is_valid = hashes.first().is_some_and(|hash| users.default_has_password(hash));
+        let is_required = match stored {
+            Some(_) => own.is_some() || self.is_valid,
+            None => own.is_some() && self.is_new && !self.joins,
+        };
+        if !is_required {
             let is_likely = stored.is_none() && !self.is_new;
             self.choices.insert(if is_likely { 0 } else { hashes.len() }, None);
         }
@@ -111,17 +123,19 @@ impl Authentication {
         theirs: &Introduction,
         socket: &TcpStream,
     ) -> Result<(), Rejection> {
-        if !self.needs_same_user {
+        if !self.is_closed || self.is_valid && theirs.has_secret {
             return Ok(());
         }
         let own = rustix::process::geteuid().as_raw();
-        let Some(user) = owners_of_peer(socket).into_iter().find(|it| ![own, 0].contains(it))
-        else {
-            return Ok(());
+        let owners = owners_of_peer(socket);
+        let user = match owners.iter().find(|it| ![own, 0].contains(it)) {
+            Some(user) => format!("the user {user}"),
+            None if owners.is_empty() => "an unknown user".to_owned(),
+            None => return Ok(()),
         };
         let sentence = format!(
-            "node {} runs as the user {user} and node {} as the user {own}, and clients must \
-             authenticate; give all nodes the same --cluster-secret-file",
+            "node {} runs as {user} and node {} as the user {own}, and clients must authenticate; \
+             give all nodes the same --cluster-secret-file",
             theirs.from, theirs.to
         );
         Err(Rejection { reason: Reason::Secret, sentence })

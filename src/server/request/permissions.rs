@@ -376,7 +376,8 @@ impl ClientState {
                 let hashes = user.iter().flat_map(|user| user.passwords());
                 let hashes = hashes.map(Into::into).collect();
                 let modifiers = modifiers.iter().map(|word| word.to_vec()).collect();
-                users.logins.prepare(Job::Prepare { ticket, modifiers, hashes });
+                let is_default = words[2] == acl::DEFAULT.as_bytes();
+                users.logins.prepare(Job::Prepare { ticket, modifiers, hashes, is_default });
             }
         }
         self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));

@@ -185,10 +185,10 @@ impl Prepared {
             listener,
             known,
             authentication: Authentication::new(
+                config,
                 self.credentials.cluster_secret.take(),
-                config.peer_tls == TlsMode::Required,
+                self.credentials.join_password.take().map(|it| it.hash),
                 is_new,
-                !config.join.is_empty(),
             ),
             security: self.credentials.tls.peers.take(),
             trace: config.trace_peers,
@@ -366,6 +366,8 @@ pub struct Credentials {
     pub machine_password: Option<String>,
     /// This node's password for `default`.
     pub password: Option<OwnPassword>,
+    /// The password of `default` with which it joins. It sets nothing, because it may be old.
+    pub join_password: Option<OwnPassword>,
     /// The TLS files, to be watched for changes.
     pub certificates: Option<Certificates>,
     /// The current TLS configurations.
@@ -390,7 +392,9 @@ impl Credentials {
             Some(file) => read_password(file).map(Some),
             None => read_password_variable(),
         };
-        let password = password.map_err(ServeError::Secret)?;
-        Ok(Credentials { cluster_secret, machine_password, password, certificates, tls })
+        let mut password = password.map_err(ServeError::Secret)?;
+        let joins = !config.join.is_empty() && settings.supervised.is_none();
+        let join_password = password.take_if(|_| joins && config.password_file.is_none());
+        Ok(Credentials { cluster_secret, machine_password, password, join_password, certificates, tls })
     }
 }

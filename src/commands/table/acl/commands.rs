@@ -346,7 +346,7 @@ fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked
     reply.array(names.len());
     for name in names {
         let user = user_of(keys, &name).expect("it is listed");
-        reply.bulk(&[b"user ", &name[..], b" ", &user.listed_rules()].concat());
+        reply.bulk(&[b"user ", &name[..], b" ", &user.listed().rules()].concat());
     }
     Ok(())
 }
@@ -359,7 +359,7 @@ fn users(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checke
 }
 
 fn get_user(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    let Some(user) = user_of(keys, args.get(2)) else {
+    let Some(user) = user_of(keys, args.get(2)).map(User::listed) else {
         reply.null();
         return Ok(());
     };

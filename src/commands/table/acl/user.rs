@@ -183,7 +183,6 @@ impl User {
             _ if is("nopass") => {
                 self.needs_no_password = true;
                 self.passwords = Vec::new();
-                self.file_password = None;
             }
             _ if is("resetpass") => {
                 self.needs_no_password = false;
@@ -251,9 +250,10 @@ impl User {
     }
 
     /// Returns the last hash that came from `--password-file`, even if it was removed since.
+    /// A user that needs no password has none.
     #[must_use]
     pub fn file_password(&self) -> Option<&str> {
-        self.file_password.as_deref()
+        self.file_password.as_deref().filter(|_| !self.needs_no_password)
     }
 
     fn add_password(&mut self, hash: &[u8], cluster_version: u16) -> Result<(), ModifierError> {
@@ -295,7 +295,7 @@ impl User {
             text.push(b' ');
             text.extend(rule);
         }
-        if let Some(hash) = &self.file_password {
+        if let Some(hash) = self.file_password() {
             text.extend_from_slice(format!(" {PASSWORD_FILE}{hash}").as_bytes());
         }
         text
@@ -325,9 +325,15 @@ impl User {
         self.services.is_empty() || self.services.iter().any(matches)
     }
 
-    /// Returns the rules as `ACL LIST` shows them.
-    pub(super) fn listed_rules(self) -> Vec<u8> {
-        User { file_password: None, ..self }.rules()
+    /// Returns the user as `ACL LIST` shows it: with zeros for the hash of `--password-file`, with
+    /// which peers authenticate.
+    #[must_use]
+    pub fn listed(mut self) -> User {
+        let hidden = self.file_password.take();
+        for hash in self.passwords.iter_mut().filter(|hash| Some(&**hash) == hidden.as_ref()) {
+            *hash = "0".repeat(64).into();
+        }
+        self
     }
 
     pub(crate) fn flags(&self) -> Vec<&'static str> {
@@ -595,6 +601,7 @@ mod tests {
         let file = format!("{PASSWORD_FILE}{first}");
         assert_eq!(passwords(&format!("nopass {file}")), [&*first]);
         assert_eq!(passwords(&format!("{file} nopass {file}")), [&*first]);
+        assert_eq!(passwords(&format!("{file} nopass #{SHA256} {file}")), [SHA256]);
         let rotated = passwords(&format!("{file} #{SHA256} {PASSWORD_FILE}{second}"));
         assert_eq!(rotated, [SHA256, &second]);
         for removal in ["resetpass", "reset", &format!("!{first}")] {
