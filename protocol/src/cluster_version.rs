@@ -310,6 +310,14 @@ rules! {
         advances_restored_revision,
         /// The `default` user stores the password of the voters' `--password-file`.
         stores_password_file,
+        /// `CLIENT PAUSE`, and the limits of `CONFIG SET`, are entries.
+        replicates_pauses_and_limits,
+        /// A function cannot change the variables and tables of its library.
+        freezes_libraries,
+        /// The state records the database of Consul's keys, which a new store reserves for them.
+        reserves_consul_database,
+        /// `FT.CREATE` and `FT.ALTER` refuse a path with a regular expression.
+        checks_index_paths,
     }
 }
 
@@ -378,7 +386,8 @@ pub fn features_above(held: u16) -> String {
             "key patterns for SCAN, KEYS and RANDOMKEY in scripts and transactions that write, \
              the full check of WATCH for a missing key, the expiry of a key that a script stores \
              with a past time, the leader's time at all members, the return to a corrected clock, \
-             the replicated --password-file",
+             the replicated --password-file, \
+             CLIENT PAUSE, CONFIG SET of a limit for several nodes, a database for Consul alone",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
