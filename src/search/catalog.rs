@@ -3,6 +3,7 @@
 //! For each index, the record has two RESP arrays of bulk strings: its name and its aliases, and
 //! the arguments of `FT.CREATE` after the name, followed by the fields of each `FT.ALTER`.
 
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{SEARCH_CATALOG_BYTES_MAX, SEARCH_INDEXES_MAX};
 use kvorum_protocol::resp::{Reply, Token, Tokenizer, Version};
 
@@ -29,9 +30,13 @@ impl<'a> Definition<'a> {
     ///
     /// # Errors
     /// They are invalid.
-    pub fn add_fields(&mut self, words: &[&'a [u8]]) -> Result {
+    pub fn add_fields(&mut self, rules: Rules, words: &[&'a [u8]]) -> Result {
         let mut altered = Schema::parse(&self.words)?;
+        let former = altered.fields.len();
         altered.add_fields(words)?;
+        if rules.checks_index_paths {
+            altered.check_paths(former)?;
+        }
         self.words.extend(words);
         bounded(&self.words)?;
         match Schema::parse(&self.words) {

@@ -3,12 +3,15 @@
 use std::borrow::Cow;
 
 use kvorum_collections::{CollectionRef, Kind};
-use kvorum_json::{Json, Path, Type, Work};
+use kvorum_json::{Json, Path, Patterns, Type, Work};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::limits::JSON_MATCHES_MAX;
 
 use crate::value::Value;
 use crate::vector::{Space, Vector};
 use crate::{Result, shown};
+
+pub const NO_PATTERNS: &str = "=~ in a path is not supported by kvorum's search";
 
 /// The name of a hash field, or a path.
 #[derive(Clone, Debug)]
@@ -20,7 +23,9 @@ pub struct Place {
 /// A document, and the work of its paths so far.
 pub struct Content<'a> {
     pub value: CollectionRef<'a>,
-    pub work: Work,
+    work: Work,
+    /// The work that no longer counts towards the limit of `work`.
+    earlier_work: usize,
 }
 
 /// One value of a field.
@@ -32,9 +37,13 @@ pub enum Datum<'a> {
 
 impl<'a> Content<'a> {
     pub fn new(value: CollectionRef<'a>) -> Content<'a> {
-        let mut content = Content { value, work: Work::default() };
+        let mut content = Content { value, work: Work::default(), earlier_work: 0 };
         content.json().inspect(|json| content.work.allow(json.text().len()));
         content
+    }
+
+    pub fn work(&self) -> usize {
+        self.earlier_work + self.work.done()
     }
 
     pub fn json(&self) -> Option<Json<'a>> {
@@ -51,11 +60,21 @@ impl<'a> Content<'a> {
             let field = self.value.hash().and_then(|hash| hash.get(&place.text));
             return Ok(Vec::from_iter(field.map(|field| Datum::Bytes(field.value))));
         };
-        let refusal =
-            kvorum_json::Error::Pattern("=~ in a path is not supported by kvorum's search");
-        let matches =
-            path.select(json, Rules::of(NEWEST), &mut self.work, &mut |_, _, _| Err(refusal))?;
-        Ok(matches.iter().map(|found| Datum::Json(found.value)).collect())
+        let refusal = kvorum_json::Error::Pattern(NO_PATTERNS);
+        // A path that repeats no match has fewer than the document has bytes.
+        let (mut found, max) = (Vec::new(), JSON_MATCHES_MAX.max(json.text().len()));
+        let patterns: Patterns<'_> = &mut |_, _, _| Err(refusal);
+        path.each_match(json, Rules::of(NEWEST), &mut self.work, patterns, &mut |it| {
+            found.push(Datum::Json(it.value));
+            if found.len() > max { Err(kvorum_json::Error::TooManyMatches) } else { Ok(()) }
+        })?;
+        Ok(found)
+    }
+
+    /// Like [`find`](Self::find), but the path has a limit of work of its own.
+    pub fn find_for_index(&mut self, place: &Place) -> Result<Vec<Datum<'a>>> {
+        *self = Content { earlier_work: self.work(), ..Content::new(self.value) };
+        self.find(place)
     }
 
     /// Returns the first value at a place, as a reply has it.

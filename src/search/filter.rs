@@ -4,9 +4,14 @@
 
 use std::fmt;
 
+use kvorum_protocol::limits::EXPRESSION_BYTES_MAX;
+
 use crate::pipeline::Expression;
 use crate::value::Value;
 use crate::{Error, Result, shown};
+
+/// The limit of a filter grows by this multiple of its properties, so that large documents pass.
+const PASSES: usize = 64;
 
 pub struct Filter {
     pub text: Vec<u8>,
@@ -50,6 +55,7 @@ impl Filter {
     ) -> bool {
         let row: Result<Vec<_>> = self.names.iter().map(Vec::as_slice).map(load).collect();
         *bytes += row.iter().flatten().map(Value::bytes).sum::<usize>();
-        row.and_then(|row| self.expression.test(&row, bytes)).unwrap_or(false)
+        let max = EXPRESSION_BYTES_MAX + PASSES * *bytes;
+        row.and_then(|row| self.expression.test_within(max, &row, bytes)).unwrap_or(false)
     }
 }

@@ -11,7 +11,7 @@ use kvorum_protocol::limits::{
 };
 
 use crate::codes::Codes;
-use crate::content::{Content, Place};
+use crate::content::{Content, NO_PATTERNS, Place};
 use crate::filter::Filter;
 use crate::text::{Language, fold, lower};
 use crate::value::Value;
@@ -260,6 +260,17 @@ impl Schema {
         })
     }
 
+    /// Checks that an index can evaluate the paths of the fields from position `first` on.
+    ///
+    /// # Errors
+    /// One has a regular expression.
+    pub fn check_paths(&self, first: usize) -> Result {
+        if self.fields[first..].iter().flat_map(|it| &it.place.path).any(Path::has_pattern) {
+            fail!("ERR {NO_PATTERNS}; store the result of the match in the document");
+        }
+        Ok(())
+    }
+
     /// Whether a key has one of the prefixes.
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {
@@ -275,7 +286,7 @@ impl Schema {
             None if name == b"__key" => Ok(key.to_vec().into()),
             None => content.load(&Place { text: name.into(), path: None }).map(Value::into_owned),
         };
-        (filter.passes(load, &mut bytes), 1 + (bytes + content.work.done()) / 512)
+        (filter.passes(load, &mut bytes), 1 + (bytes + content.work()) / 512)
     }
 
     /// Removes the setting that Redis's `FT.INFO` lacks, so that two schemas can be compared.

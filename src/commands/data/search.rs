@@ -370,7 +370,9 @@ pub(crate) fn define(
     let (name, rest) = (words[0], &words[1..]);
     let result = match (&command[3..], rest) {
         (b"create" | b"_createifnx", _) => change.create(name, rest, keys),
-        (b"alter" | b"_alterifnx", _) => change.alter(name, rest),
+        (b"alter" | b"_alterifnx", _) => {
+            change.alter(name, rest, Rules::of(keys.cluster_version()))
+        }
         (b"aliasadd" | b"_aliasaddifnx", [index]) => change.add_alias(name, index),
         (b"aliasupdate", [index]) => {
             change.is_repeatable = true;
@@ -430,7 +432,11 @@ impl<'a> Change<'a> {
             Some(false) => return Err("Index already exists under this alias".into()),
             None => {}
         }
-        Schema::parse_under(Rules::of(keys.cluster_version()), words)?;
+        let rules = Rules::of(keys.cluster_version());
+        let schema = Schema::parse_under(rules, words)?;
+        if rules.checks_index_paths {
+            schema.check_paths(0)?;
+        }
         let skips_initial_scan = self.permitted(words, false)?.skips_initial_scan;
         // A flush deletes the catalog, and leaves the starts.
         self.deletions.starts.retain(|(other, _)| *other != name);
@@ -439,7 +445,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    fn alter(&mut self, name: &[u8], words: &[&'a [u8]]) -> Result {
+    fn alter(&mut self, name: &[u8], words: &[&'a [u8]], rules: Rules) -> Result {
         let at = self.catalog.position(name).ok_or("Unknown index name")?;
         match &words[usize::from(is(words[0], "SKIPINITIALSCAN"))..] {
             [schema, ..] if !is(schema, "SCHEMA") => Err("ALTER must be followed by SCHEMA".into()),
@@ -447,7 +453,7 @@ impl<'a> Change<'a> {
                 if self.is_repeatable && self.definition(at)?.has_fields(fields) {
                     return Ok(());
                 }
-                self.definition(at)?.add_fields(fields)
+                self.definition(at)?.add_fields(rules, fields)
             }
             _ => Err("Unknown action passed to ALTER SCHEMA".into()),
         }

@@ -126,11 +126,8 @@ impl Path {
         work: &mut Work,
         patterns: Patterns<'_>,
     ) -> Result<Vec<Match<'a>>> {
-        let root = Match { name: Json::new(&root.text()[..0]), value: root, depth: self.depth };
         let mut matches = Vec::new();
-        let filters_on_any_match = rules.filters_on_any_match;
-        let mut selector = select::Selector { root, work, patterns, filters_on_any_match };
-        selector.walk(&self.steps, root, &mut |found| {
+        self.each_match(root, rules, work, patterns, &mut |found| {
             if matches.len() == JSON_MATCHES_MAX {
                 return Err(Error::TooManyMatches);
             }
@@ -138,5 +135,53 @@ impl Path {
             Ok(())
         })?;
         Ok(matches)
+    }
+
+    /// Like [`select`](Self::select), but passes any number of matches to `emit`.
+    ///
+    /// # Errors
+    /// A limit is exceeded, or `emit` fails.
+    pub fn each_match<'a>(
+        &self,
+        root: Json<'a>,
+        rules: Rules,
+        work: &mut Work,
+        patterns: Patterns<'_>,
+        emit: &mut dyn FnMut(Match<'a>) -> Result,
+    ) -> Result {
+        let root = Match { name: Json::new(&root.text()[..0]), value: root, depth: self.depth };
+        let filters_on_any_match = rules.filters_on_any_match;
+        select::Selector { root, work, patterns, filters_on_any_match }.walk(
+            &self.steps,
+            root,
+            emit,
+        )
+    }
+
+    /// Whether it has a regular expression.
+    pub fn has_pattern(&self) -> bool {
+        self.steps.iter().any(Step::has_pattern)
+    }
+}
+
+impl Step {
+    fn has_pattern(&self) -> bool {
+        matches!(self, Step::Filter(filter) if filter.has_pattern())
+    }
+}
+
+impl Filter {
+    fn has_pattern(&self) -> bool {
+        let is_in = |operand: &Operand| match operand {
+            Operand::Literal(_) => false,
+            Operand::Current(steps) | Operand::Root(steps) => steps.iter().any(Step::has_pattern),
+        };
+        match self {
+            Filter::Any(all) | Filter::All(all) => all.iter().any(Filter::has_pattern),
+            Filter::Exists(operand) => is_in(operand),
+            Filter::Compare(left, operator, right) => {
+                *operator == Operator::Matches || is_in(left) || is_in(right)
+            }
+        }
     }
 }

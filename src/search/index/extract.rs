@@ -1,7 +1,7 @@
 //! Converts the fields of a document to terms, numbers and vectors, before the index changes.
 
+use hashbrown::HashTable;
 use kvorum_json::Type;
-use kvorum_protocol::limits::{INDEXED_BYTES_MAX, INDEXED_VALUES_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Cell, Slot, Token};
@@ -11,7 +11,7 @@ use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::text::{self, STEMMED_BYTES_MIN};
 use crate::value::Float;
 use crate::vector::{Space, Vector};
-use crate::{Result, shown};
+use crate::{Error, Result, shown};
 
 /// As in Redis, a stem counts with this part of its field's weight.
 const STEM_WEIGHT: f64 = 0.2;
@@ -22,12 +22,28 @@ pub(super) fn frequency_of(weight: f64) -> u16 {
     (weight as u16).max(1)
 }
 
+/// A distinct term of one field.
+pub(super) struct Term {
+    pub key: Vec<u8>,
+    /// In place of the term's id, it has the number by which [`Extract::order`] refers to it.
+    pub cell: Cell,
+    /// The number of a word's stem.
+    stem: Option<u32>,
+}
+
+impl Term {
+    fn place(&self) -> (&[u8], u16) {
+        (&self.key, self.cell.ordinal)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Extract {
-    /// The key of each occurrence of a term, and its cell. In place of the term's id, a word or a
-    /// stem has its position in `order`.
-    pub terms: Vec<(Vec<u8>, Cell)>,
-    /// The order of the words, whose cells are not known yet.
+    pub terms: Vec<Term>,
+    /// The hash and the number of each term, until they are sorted.
+    known: HashTable<(u64, u32)>,
+    seed: u64,
+    /// The order of the words and stems, by their numbers.
     pub order: Vec<Token>,
     pub numbers: Vec<Cell>,
     /// Each with the number of its field.
@@ -38,33 +54,35 @@ pub(super) struct Extract {
     pub bytes: usize,
     /// The hash of the fields so far.
     pub digest: u64,
+    /// The last field whose path could not be evaluated. The document is indexed without it.
+    pub skipped: Option<(u16, Error)>,
 }
 
 impl Extract {
     pub fn new(seed: u64) -> Extract {
-        Extract { digest: seed, ..Extract::default() }
+        Extract { seed, digest: seed, ..Extract::default() }
     }
 
     /// Returns the values of a field that the index needs, and adds them to the digest.
-    pub fn read<'a>(&mut self, field: &Field, content: &mut Content<'a>) -> Result<Vec<Datum<'a>>> {
-        let found = content.find(&field.place)?;
+    pub fn read<'a>(&mut self, field: &Field, content: &mut Content<'a>) -> Vec<Datum<'a>> {
+        let found = content.find_for_index(&field.place).unwrap_or_else(|error| {
+            self.skipped = Some((field.number, error));
+            Vec::new()
+        });
         self.digest = xxh3_64_with_seed(&found.len().to_le_bytes(), self.digest);
         if found.is_empty() && field.has(Flag::IndexMissing) {
-            self.term(Slot::MISSING.of(field), b"", 0, 1.0)?;
+            self.term(Slot::MISSING.of(field), b"", 0, 1.0);
         }
         if field.has(Flag::NoIndex) && !field.has(Flag::Sortable) {
-            return Ok(Vec::new());
+            return Vec::new();
         }
         self.bytes += found.iter().map(|datum| datum.text().len()).sum::<usize>();
-        if self.bytes > INDEXED_BYTES_MAX {
-            fail!("the indexed fields are over the limit of {INDEXED_BYTES_MAX} bytes");
-        }
         self.digest = found.iter().fold(self.digest, |hash, it| xxh3_64_with_seed(it.text(), hash));
-        Ok(found)
+        found
     }
 
     pub fn add(&mut self, schema: &Schema, field: &Field, content: &mut Content<'_>) -> Result {
-        let found = self.read(field, content)?;
+        let found = self.read(field, content);
         if let FieldKind::Vector { space, .. } = field.kind {
             self.later_vectors += u32::from(found.iter().any(|it| it.text() != b"null"));
             return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
@@ -72,7 +90,7 @@ impl Extract {
         for (position, datum) in scalars(&found).enumerate() {
             let string = match (field.kind, datum) {
                 (FieldKind::Numeric, _) => {
-                    self.number(field, Float::new(datum.number()?).0)?;
+                    self.number(field, Float::new(datum.number()?).0);
                     continue;
                 }
                 (FieldKind::Tag { .. }, Datum::Json(it)) if it.kind() == Type::Boolean => {
@@ -86,7 +104,7 @@ impl Extract {
                 } else {
                     text::lower(&string)
                 };
-                self.term(Slot::SORT_KEY.of(field), &key, 0, 1.0)?;
+                self.term(Slot::SORT_KEY.of(field), &key, 0, 1.0);
             }
             self.string(schema, field, &string)?;
         }
@@ -102,13 +120,7 @@ impl Extract {
                 let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
                 for word in words.chain((keeps_empty && string.is_empty()).then(|| string.into())) {
                     self.later_vectors = 0;
-                    self.term(Slot::WORD, &word, ordinal, weight)?;
-                    if !field.has(Flag::NoStem)
-                        && word.len() >= STEMMED_BYTES_MIN
-                        && let Some(stem) = schema.language.stem(&word)
-                    {
-                        self.term(Slot::STEM, &stem, ordinal, weight * STEM_WEIGHT)?;
-                    }
+                    self.word(schema, field, &word, ordinal, weight);
                 }
             }
             FieldKind::Tag { separator } => {
@@ -117,11 +129,11 @@ impl Extract {
                 for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
                     let tag =
                         if field.has(Flag::CaseSensitive) { tag.into() } else { text::lower(tag) };
-                    self.term(Slot::TAG.of(field), &tag, 0, 1.0)?;
+                    self.term(Slot::TAG.of(field), &tag, 0, 1.0);
                 }
             }
             _ => match Point::parse(string) {
-                Some(point) => self.number(field, point.code())?,
+                Some(point) => self.number(field, point.code()),
                 None => fail!("Invalid geo string: '{}'", shown(string)),
             },
         }
@@ -130,48 +142,69 @@ impl Extract {
 
     fn vector(&mut self, field: &Field, space: Space, datum: Datum<'_>) -> Result {
         self.vectors.extend(datum.vector(space)?.map(|vector| (field.number, vector)));
-        self.check_count()
+        Ok(())
     }
 
-    fn term(&mut self, slot: Slot, text: &[u8], ordinal: u16, weight: f64) -> Result {
-        let value = (self.order.len() as u64) << 32 | u64::from(frequency_of(weight));
-        self.order.extend((slot >= Slot::WORD).then_some(Token::Cell(0)));
-        self.terms.push((slot.key(text), Cell { slot, ordinal, value }));
-        self.check_count()
+    /// Adds an occurrence of a word, and of its stem. Only the first one is stemmed.
+    fn word(&mut self, schema: &Schema, field: &Field, word: &[u8], ordinal: u16, weight: f64) {
+        let known = self.terms.len();
+        let at = self.term(Slot::WORD, word, ordinal, weight) as usize;
+        if let Some(stem) = self.terms[at].stem {
+            self.add_occurrence(stem, weight * STEM_WEIGHT);
+        } else if at == known
+            && !field.has(Flag::NoStem)
+            && word.len() >= STEMMED_BYTES_MIN
+            && let Some(stem) = schema.language.stem(word)
+        {
+            self.terms[at].stem = Some(self.term(Slot::STEM, &stem, ordinal, weight * STEM_WEIGHT));
+        }
     }
 
-    fn number(&mut self, field: &Field, value: u64) -> Result {
+    /// Adds an occurrence of a term, and returns the term's number.
+    fn term(&mut self, slot: Slot, text: &[u8], ordinal: u16, weight: f64) -> u32 {
+        let Extract { terms, known, seed, .. } = self;
+        let hash = xxh3_64_with_seed(text, *seed ^ u64::from(slot.0) << 16 ^ u64::from(ordinal));
+        let is_same = |&(_, number): &(u64, u32)| {
+            let Term { key, cell, .. } = &terms[number as usize];
+            (cell.slot, cell.ordinal, &key[size_of::<Slot>()..]) == (slot, ordinal, text)
+        };
+        let entry = known.entry(hash, is_same, |it| it.0).or_insert_with(|| {
+            let cell = Cell { slot, ordinal, value: (terms.len() as u64) << 32 };
+            terms.push(Term { key: slot.key(text), cell, stem: None });
+            (hash, cell.id())
+        });
+        let number = entry.get().1;
+        self.add_occurrence(number, weight);
+        number
+    }
+
+    fn add_occurrence(&mut self, number: u32, weight: f64) {
+        let cell = &mut self.terms[number as usize].cell;
+        let mut frequency = 1;
+        if cell.slot >= Slot::WORD {
+            frequency = cell.frequency().saturating_add(frequency_of(weight).into());
+            self.order.push(Token::Cell(number));
+        }
+        cell.value = u64::from(number) << 32 | u64::from(frequency);
+    }
+
+    fn number(&mut self, field: &Field, value: u64) {
         self.numbers.push(Cell { slot: Slot::NUMBER.of(field), ordinal: 0, value });
-        self.check_count()
     }
 
-    /// Orders the terms for [`Extract::occurrences`].
+    /// Orders the terms by their keys. No term can be added afterwards.
     pub fn sort_terms(&mut self) {
-        self.terms.sort_unstable_by(|one, other| place(one).cmp(&place(other)));
-    }
-
-    /// Returns the occurrences of each term in each field.
-    pub fn occurrences(&self) -> impl Iterator<Item = &[(Vec<u8>, Cell)]> {
-        self.terms.chunk_by(|one, other| place(one) == place(other))
+        self.known = HashTable::new();
+        self.terms.sort_unstable_by(|one, other| one.place().cmp(&other.place()));
     }
 
     /// Returns the number of the cells of words and stems.
     pub fn text_cells(&self) -> u32 {
-        self.occurrences().map(|same| u32::from(same[0].1.slot >= Slot::WORD)).sum()
+        self.terms.iter().map(|term| u32::from(term.cell.slot >= Slot::WORD)).sum()
     }
 
+    /// Returns the number of the words, stems and values.
     pub fn count(&self) -> usize {
-        self.terms.len() + self.numbers.len() + self.vectors.len()
+        self.terms.len().max(self.order.len()) + self.numbers.len() + self.vectors.len()
     }
-
-    fn check_count(&self) -> Result {
-        if self.count() > INDEXED_VALUES_MAX {
-            fail!("the document is over the limit of {INDEXED_VALUES_MAX} words, stems and values");
-        }
-        Ok(())
-    }
-}
-
-fn place((key, cell): &(Vec<u8>, Cell)) -> (&[u8], u16) {
-    (key, cell.ordinal)
 }

@@ -10,7 +10,7 @@ mod vectors;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use extract::Extract;
+use extract::{Extract, Term};
 use hashbrown::HashTable;
 use kvorum_collections::{CollectionRef, prefetch};
 pub use order::Token;
@@ -157,7 +157,7 @@ pub fn by_term(cells: &[Cell]) -> impl Iterator<Item = &[Cell]> {
     cells.chunk_by(|one, other| one.id() == other.id())
 }
 
-/// The documents that a field has excluded from the index since it was built.
+/// The documents whose value of a field could not be indexed since the index was built.
 #[derive(Clone, Default)]
 pub struct Failures {
     pub count: u64,
@@ -281,12 +281,14 @@ impl Index {
     pub fn update_outdated(&mut self, key: &[u8], value: CollectionRef<'_>) -> Option<usize> {
         let mut content = Content::new(value);
         for field in &self.schema.fields[self.former_schema.fields.len()..] {
-            if field.has(Flag::IndexMissing) || !content.find(&field.place).ok()?.is_empty() {
+            if field.has(Flag::IndexMissing)
+                || !content.find_for_index(&field.place).ok()?.is_empty()
+            {
                 return None;
             }
         }
         self.outdated.remove(self.id(key)?);
-        Some(2 + content.work.done() / 512)
+        Some(2 + content.work() / 512)
     }
 
     /// Returns the order of a document's words and stems, unless it has none.
@@ -394,11 +396,14 @@ impl Index {
         let work = tested + id.map_or(1, |id| self.remove_id(id));
         let (mut extract, extraction, failure) = extract(&self.schema, self.seed, value);
         let work = work + extraction;
-        if let Some((field, error)) = failure {
+        let is_invalid = failure.is_some();
+        if let Some((field, error)) = failure.or(extract.skipped.take()) {
             for at in [field.into(), self.schema.fields.len()] {
                 self.failures[at].count += 1;
                 self.failures[at].last = Some((error.0.clone(), key.into()));
             }
+        }
+        if is_invalid {
             return Put { work, lacks_memory: false };
         }
         extract.numbers.extend(deadline.map(Cell::deadline));
@@ -417,9 +422,9 @@ impl Index {
         let former = *self.digests.get(&id)?;
         let (mut extract, mut content) = (Extract::new(self.seed), Content::new(value));
         for field in &self.schema.fields {
-            extract.read(field, &mut content).ok()?;
+            extract.read(field, &mut content);
         }
-        (extract.digest == former).then(|| 2 + (extract.bytes + content.work.done()) / 512)
+        (extract.digest == former).then(|| 2 + (extract.bytes + content.work()) / 512)
     }
 
     /// Changes only the version and the expiry time of a document.
@@ -450,11 +455,10 @@ impl Index {
         let Extract { terms, numbers, vectors, .. } = extract;
         let text_cells = extract.text_cells();
         let order = (text_cells > 0).then(|| WordOrder::bytes_for(&extract.order, text_cells));
-        let cells =
-            extract.occurrences().count() + numbers.len() + vectors.len() + order.iter().len();
-        let terms = terms.chunk_by(|one, other| one.0 == other.0);
+        let cells = terms.len() + numbers.len() + vectors.len() + order.iter().len();
+        let terms = terms.chunk_by(|one, other| one.key == other.key);
         Document::bytes_for(key, cells)
-            + terms.map(|same| self.terms.growth(&same[0].0)).sum::<usize>()
+            + terms.map(|same| self.terms.growth(&same[0].key)).sum::<usize>()
             + vectors.iter().map(|it| self.vectors.growth(&self.schema, it.0, &it.1)).sum::<usize>()
             + numbers.len() * NUMBER_BYTES
             + order.unwrap_or(0)
@@ -487,20 +491,24 @@ impl Index {
         self.numbers.extend(cells.iter().map(|cell| (cell.slot, cell.value, id)));
         let vectors = extract.vectors.drain(..);
         cells.extend(vectors.map(|(field, it)| self.vectors.insert(&self.schema, field, it, id)));
-        let mut order = std::mem::take(&mut extract.order);
-        let mut terms = Vec::from_iter(extract.occurrences().map(|same| {
-            let (key, cell) = &same[0];
-            let sum = same.iter().map(|it| it.1.frequency()).fold(0, u32::saturating_add);
-            let frequency = if cell.slot < Slot::WORD { 1 } else { u64::from(sum) };
-            (Cell { value: u64::from(self.terms.add(key, id)) << 32 | frequency, ..*cell }, same)
-        }));
+        let mut terms =
+            Vec::from_iter(extract.terms.into_iter().map(|Term { key, cell, .. }| {
+                let value = u64::from(self.terms.add(&key, id)) << 32 | u64::from(cell.frequency());
+                (Cell { value, ..cell }, cell.id())
+            }));
         terms.sort_unstable_by_key(|(cell, _)| (cell.slot, cell.id()));
-        let mut text_cells = 0;
-        for (_, same) in terms.iter().filter(|(cell, _)| cell.slot >= Slot::WORD) {
-            same.iter().for_each(|(_, it)| order[it.id() as usize] = Token::Cell(text_cells));
+        let (mut positions, mut text_cells) = (vec![0; terms.len()], 0);
+        for (_, number) in terms.iter().filter(|(cell, _)| cell.slot >= Slot::WORD) {
+            positions[*number as usize] = text_cells;
             text_cells += 1;
         }
         if text_cells > 0 {
+            let mut order = extract.order;
+            for token in &mut order {
+                if let Token::Cell(number) = token {
+                    *number = positions[*number as usize];
+                }
+            }
             let order = WordOrder::new(&order, text_cells);
             self.document_bytes += order.bytes();
             let value = u64::from(self.orders.insert(order)) << 32;
@@ -566,7 +574,7 @@ fn extract(
     let mut fields = schema.fields.iter();
     let failure =
         fields.find_map(|it| Some((it.number, extract.add(schema, it, &mut content).err()?)));
-    let work = 2 + extract.count() + (4 * extract.bytes + content.work.done()) / 512;
+    let work = 2 + extract.count() + (4 * extract.bytes + content.work()) / 512;
     (extract, work, failure)
 }
 

@@ -658,5 +658,5 @@ fn check_reply(bytes: usize) -> Result {
 #[inline]
 fn work_of(matcher: &Matcher<'_>) -> Result<usize> {
     check_limit("tests of one document", matcher.work, DOCUMENT_TESTS_MAX)?;
-    Ok(matcher.work + matcher.content.as_ref().map_or(0, |it| HIT_WORK + it.work.done() / 16))
+    Ok(matcher.work + matcher.content.as_ref().map_or(0, |it| HIT_WORK + it.work() / 16))
 }

@@ -115,31 +115,53 @@ impl Expression {
 
     /// Like [`evaluate`](Expression::evaluate), for a condition.
     pub fn test(&self, row: &[Value<'static>], bytes: &mut usize) -> Result<bool> {
-        self.evaluate(row, bytes).map(|value| is_true(&value))
+        self.test_within(EXPRESSION_BYTES_MAX, row, bytes)
+    }
+
+    /// Like [`test`](Expression::test), with another limit for `bytes`.
+    pub fn test_within(
+        &self,
+        max: usize,
+        row: &[Value<'static>],
+        bytes: &mut usize,
+    ) -> Result<bool> {
+        self.evaluate_within(max, row, bytes).map(|value| is_true(&value))
     }
 
     /// Adds the sizes of all intermediate values to `bytes`, which bounds time and memory.
     pub fn evaluate(&self, row: &[Value<'static>], bytes: &mut usize) -> Result<Value<'static>> {
+        self.evaluate_within(EXPRESSION_BYTES_MAX, row, bytes)
+    }
+
+    fn evaluate_within(
+        &self,
+        max: usize,
+        row: &[Value<'static>],
+        bytes: &mut usize,
+    ) -> Result<Value<'static>> {
         let value = match self {
             Expression::Constant(value) => value.clone(),
             Expression::Required(column) if row[*column] == Value::Missing => {
                 fail!("a property is missing")
             }
             Expression::Column(column) | Expression::Required(column) => row[*column].clone(),
-            Expression::Not(inner) => (!is_true(&inner.evaluate(row, bytes)?)).into(),
+            Expression::Not(inner) => (!is_true(&inner.evaluate_within(max, row, bytes)?)).into(),
             Expression::Call(function, arguments) => function(
-                &arguments.iter().map(|it| it.evaluate(row, bytes)).collect::<Result<Vec<_>>>()?,
+                &arguments
+                    .iter()
+                    .map(|it| it.evaluate_within(max, row, bytes))
+                    .collect::<Result<Vec<_>>>()?,
             )?,
             Expression::Chain(first, rest) => rest.iter().try_fold(
-                first.evaluate(row, bytes)?,
+                first.evaluate_within(max, row, bytes)?,
                 |left, (operator, right)| match (*operator, is_true(&left)) {
                     ("||", result @ true) | ("&&", result @ false) => Ok(result.into()),
-                    _ => apply(&left, operator, &right.evaluate(row, bytes)?),
+                    _ => apply(&left, operator, &right.evaluate_within(max, row, bytes)?),
                 },
             )?,
         };
         *bytes += value.bytes();
-        check_limit("bytes in an expression", *bytes, EXPRESSION_BYTES_MAX).map(|()| value)
+        check_limit("bytes in an expression", *bytes, max).map(|()| value)
     }
 }
 

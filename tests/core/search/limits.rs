@@ -136,22 +136,45 @@ mod long {
 
     #[test]
     fn an_invalid_field_excludes_its_document_until_it_is_repaired() {
-        let (mut node, long) = (with_documents(1), "x".repeat((4 << 20) + 1));
-        let fields = [
-            ("n", "nan"),
-            ("p", "0,91"),
-            ("v", "abc"),
-            ("v", "aé\x7f"),
-            ("t", &long),
-            ("g", &"x,".repeat(262_145)),
-        ];
+        let mut node = with_documents(1);
+        let fields = [("n", "nan"), ("p", "0,91"), ("v", "abc"), ("v", "aé\x7f")];
         for (name, value) in fields {
             node.write(&format!("HSET 0 other 1 {name} {value}"));
             assert_eq!(node.ask("FT.SEARCH i * NOCONTENT"), "*1 :0", "{name}");
             node.write(&format!("HDEL 0 {name}"));
             assert_eq!(node.ask("FT.SEARCH i * NOCONTENT"), "*2 :1 0", "{name}");
         }
-        assert!(node.ask("FT.INFO i").contains("hash_indexing_failures :6"));
+        assert!(node.ask("FT.INFO i").contains("hash_indexing_failures :4"));
+    }
+
+    #[test]
+    fn a_document_of_any_size_is_found() {
+        let mut node = with_documents(1);
+        let (text, tags) = ("whales swimming ".repeat(270_000), "x,".repeat(270_000));
+        node.write(&format!("HSET 0 t `{text} last word` g {tags}y"));
+        for query in ["whales", "\"last word\"", "@g:{y}", "@n:[0 0]"] {
+            assert_eq!(node.ask(&format!("FT.SEARCH i `{query}` NOCONTENT")), "*2 :1 0", "{query}");
+        }
+    }
+
+    #[test]
+    fn a_large_property_passes_a_filter() {
+        let mut node = Node::new();
+        node.write("FT.CREATE i FILTER strlen(@body)>0 SCHEMA g TAG");
+        node.write(&format!("HSET k g x body {}", "b".repeat(17 << 20)));
+        assert_eq!(node.ask("FT.SEARCH i @g:{x} NOCONTENT"), "*2 :1 k");
+    }
+
+    #[test]
+    fn a_path_that_an_index_cannot_evaluate_is_refused_or_omits_only_its_field() {
+        let (mut node, pattern) = (Node::new(), "`$.a[?(@.b =~ \"x\")].c` AS p TAG");
+        assert_error(&node.write(&format!("FT.CREATE i ON JSON SCHEMA {pattern}")), "=~");
+        node.write("FT.CREATE i ON JSON SCHEMA $.g AS g TAG $..*..*..*..*..*..*.x AS x TAG");
+        assert_error(&node.write(&format!("FT.ALTER i SCHEMA ADD {pattern}")), "=~");
+        let deep = "[".repeat(100) + &"]".repeat(100);
+        node.write(&format!("JSON.SET k $ {{\"g\":\"x\",\"deep\":{deep}}}"));
+        assert_eq!(node.ask("FT.SEARCH i @g:{x} NOCONTENT"), "*2 :1 k");
+        assert!(node.ask("FT.INFO i").contains("hash_indexing_failures :1"));
     }
 
     #[test]
