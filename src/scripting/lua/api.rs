@@ -66,6 +66,7 @@ unsafe extern "C-unwind" {
     fn kvorum_lua_protect(lua: Lua, function: Function) -> c_int;
     fn kvorum_lua_abort() -> !;
     fn kvorum_lua_pause(lua: Lua);
+    fn kvorum_lua_freeze(lua: Lua);
     fn kvorum_lua_track(lua: Lua, bytes: u32);
     fn kvorum_lua_take_writes(count: &mut usize) -> *const Span;
 }
@@ -535,6 +536,12 @@ impl Lua {
         // SAFETY: rules 1 and 2.
         unsafe { kvorum_lua_pause(self) };
         self.header().abandon_free_blocks();
+    }
+
+    /// Makes all existing tables and upvalues read-only for Lua code.
+    pub fn freeze_library(self) {
+        // SAFETY: rules 1 and 2.
+        unsafe { kvorum_lua_freeze(self) };
     }
 
     /// Returns the number of bytes in use.

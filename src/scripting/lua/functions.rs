@@ -1,5 +1,5 @@
 //! Function libraries. Before each call, the library's code runs again or its cached image is
-//! restored, so no state persists between calls.
+//! restored, so no state persists between calls. A call that tries to keep some fails.
 
 use std::ffi::c_int;
 

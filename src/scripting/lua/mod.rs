@@ -65,6 +65,8 @@ pub struct Run<'a, 'k> {
     args: Args,
     reply: Vec<u8>,
     text: Vec<u8>,
+    /// Whether the script is a library whose state becomes read-only once it is loaded.
+    is_frozen: bool,
     /// Set by `redis.setresp(3)`.
     is_resp3: bool,
     /// Nesting depth of the reply being encoded.
@@ -160,6 +162,7 @@ impl Interpreter {
             args,
             reply,
             text,
+            is_frozen: script.is_function && Rules::of(start.cluster_version).freezes_libraries,
             is_resp3,
             depth,
             functions,
@@ -327,6 +330,9 @@ extern "C-unwind" fn prepare(mut lua: Lua) -> c_int {
         lua.set_at(REGISTRY, SCRIPT_PLACE);
     } else if functions::load(lua) {
         refuse(lua, b"ERR Error registering functions: ERR ");
+    }
+    if lua.run(|run| run.is_frozen) {
+        lua.freeze_library();
     }
     if lua.header().is_sealed {
         for (_, name) in ARGUMENT_NAMES.iter().filter(|_| !script.is_function) {

@@ -112,8 +112,17 @@ pub const PATCHES: &[Patch] = &[
         name: "refuse assignments to a read-only table",
         file: "lvm.c",
         old: "TValue *oldval = luaH_set(L, h, key);",
-        new: r#"if (h->is_read_only) luaG_runerror(L, "Attempt to modify a readonly table");
+        new: r#"if (h->is_read_only && !IS_FROZEN(h))
+                luaG_runerror(L, "Attempt to modify a readonly table");
+              if (IS_FROZEN(h)) kvorum_lua_check_assignment(L, luaH_get(h, key), val);
               TValue *oldval = luaH_set(L, h, key);"#,
+    },
+    Patch {
+        name: "refuse assignments to the variables of a library",
+        file: "lvm.c",
+        old: "setobj(L, uv->v, ra);",
+        new: "if (IS_FROZEN(uv)) Protect(kvorum_lua_check_assignment(L, uv->v, ra));
+              setobj(L, uv->v, ra);",
     },
     // String hashes
     Patch {

@@ -73,6 +73,15 @@ static inline _Bool kvorum_lua_touch(const void *start, size_t bytes) {
 
 #define TOUCH(object) kvorum_lua_touch(object, sizeof *(object))
 
+/* Marks the tables and upvalues of a loaded library, in a bit that the collector does not use. */
+#define FROZEN_BIT 0x80
+#define IS_FROZEN(object) ((object)->marked & FROZEN_BIT)
+
+struct lua_State;
+struct lua_TValue;
+void kvorum_lua_check_assignment(struct lua_State *L, const struct lua_TValue *former,
+                                 const struct lua_TValue *value);
+
 /* Conversions. A number that is out of range becomes the lowest integer. */
 
 static inline int kvorum_lua_to_int(double x) {

@@ -2,6 +2,7 @@
  * write barrier, and the functions behind the macros in replaced.h. */
 
 #include "lua.h"
+#include "ldebug.h"
 #include "lstate.h"
 #include "lstring.h"
 
@@ -61,6 +62,27 @@ void kvorum_lua_pause(lua_State *L) {
     if (g->gcstate != GCSpause) luaC_fullgc(L);
     while (g->strt.nuse + SPARE_STRINGS > g->strt.size) luaS_resize(L, 2 * g->strt.size);
     g->GCthreshold = 2 * g->totalbytes + SPARE_BYTES;
+}
+
+/* Makes the tables and variables that a library has created read-only. Their changes would be lost
+ * when the call ends. */
+void kvorum_lua_freeze(lua_State *L) {
+    for (GCObject *object = G(L)->rootgc; object; object = object->gch.next) {
+        if (object->gch.tt == LUA_TUPVAL) object->gch.marked |= FROZEN_BIT;
+        if (object->gch.tt == LUA_TTABLE && !object->h.is_read_only) {
+            object->h.is_read_only = 1;
+            object->gch.marked |= FROZEN_BIT;
+        }
+    }
+}
+
+/* Raises an error unless an assignment to a frozen object can be lost without harm: it changes
+ * nothing, or it caches a built-in function or a read-only table, as in `call = redis.call`. */
+void kvorum_lua_check_assignment(lua_State *L, const TValue *former, const TValue *value) {
+    _Bool is_constant = iscfunction(value) || (ttistable(value) && hvalue(value)->is_read_only);
+    if (luaO_rawequalObj(former, value) || (ttisnil(former) && is_constant)) return;
+    luaG_runerror(L, "a function cannot change the state of its library, which is not kept between "
+                     "calls; use a local variable or a key");
 }
 
 #define WRITES_MAX 256

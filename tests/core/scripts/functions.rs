@@ -1,6 +1,6 @@
 //! Function libraries, compared command by command with a real Redis.
 
-use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_5, SHARDS};
 use kvorum_protocol::resp::Version;
 
 use super::beside::Both;
@@ -140,15 +140,47 @@ fn dumps_go_from_redis_to_kvorum_and_back() {
     assert_eq!(both.differ(&[b"FUNCTION", b"LIST", b"WITHCODE"]), None);
 }
 
+/// Returns the replies to two calls of a function that has `body`, in a library with some state.
+fn two_calls(mut node: Node, body: &str) -> [String; 2] {
+    let code = format!(
+        "#!lua name=state\nlocal count, all, unset = 0, {{inner = {{}}}}\n\
+         redis.register_function('f', function() {body} end)"
+    );
+    node.call(&["FUNCTION", "LOAD", &code]);
+    [(); 2].map(|()| node.call(&["FCALL", "f", "0"]))
+}
+
 /// This differs from Redis, where a library's state can vary between nodes.
 #[test]
-fn no_state_persists_between_calls() {
-    let mut node = Node::new(1);
-    let code = "#!lua name=counter\nlocal count = 0\n\
-        redis.register_function('count', function() count = count + 1 return count end)";
-    node.call(&["FUNCTION", "LOAD", code]);
-    assert_eq!(node.call(&["FCALL", "count", "0"]), r":1\r\n");
-    assert_eq!(node.call(&["FCALL", "count", "0"]), r":1\r\n");
+fn a_function_that_keeps_state_between_calls_fails() {
+    for body in [
+        "count = count + 1 return count",
+        "unset = (unset or 0) + 1",
+        "all.inner.seen = true",
+        "all.inner = nil",
+        "table.insert(all, 1)",
+        "rawset(all, 1, 1)",
+        "collectgarbage() count = 1",
+    ] {
+        let replies = two_calls(Node::new(1), body);
+        let is_refused =
+            |it: &String| it.contains("state of its library") || it.contains("readonly");
+        assert!(replies.iter().all(is_refused), "{body}: {replies:?}");
+    }
+    let released = Node::of_version(RELEASE_0_1_5, 1);
+    assert_eq!(two_calls(released, "count = count + 1 return count"), [r":1\r\n"; 2]);
+}
+
+#[test]
+fn a_function_may_change_its_own_variables_and_cache_constants() {
+    for body in [
+        "local n, t = 0, {} local function add() n = n + 1 t[n] = n end add() return t[1]",
+        "unset = unset or redis.call return unset('INCR', 'n') and 1",
+        "all.__index = all return setmetatable({}, all).inner and 1",
+        "count = 0 return 1",
+    ] {
+        assert_eq!(two_calls(Node::new(1), body), [r":1\r\n"; 2], "{body}");
+    }
 }
 
 #[test]
