@@ -57,15 +57,8 @@ pub enum ServerEffect {
         /// Whether its command fails. Otherwise it times out.
         with_error: bool,
     },
-    /// Pause command execution (`CLIENT PAUSE`).
-    Pause {
-        /// The duration, in milliseconds.
-        for_ms: u64,
-        /// Whether only writes are paused.
-        writes_only: bool,
-    },
-    /// Resume command execution.
-    Unpause,
+    /// Whether `--client-output-max` spares the connection (`CLIENT NO-EVICT`).
+    Protect(bool),
     /// Apply these validated settings.
     Configure(Vec<Setting>),
     /// Reset the counters of `INFO stats`.
@@ -126,6 +119,20 @@ impl Setting {
     #[must_use]
     pub fn is_replicated(&self) -> bool {
         matches!(self, Setting::Notices(_) | Setting::ScriptStepsMax(_))
+    }
+
+    /// Whether it is a limit, which goes through the log if the group has several members.
+    #[must_use]
+    pub fn is_limit(&self) -> bool {
+        matches!(
+            self,
+            Setting::ClientOutputMax(_)
+                | Setting::ConnectionsMax(_)
+                | Setting::DatabaseLimits(_)
+                | Setting::EvictionPolicy(_)
+                | Setting::MemoryMax(_)
+                | Setting::TrackedKeysMax(_)
+        )
     }
 
     /// Returns the name and the value, as `CONFIG SET` takes them.

@@ -50,7 +50,8 @@ pub struct SettingFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
     pub dns_listen: Option<String>,
 
-    /// Database of Consul's keys; must match on all nodes [default: 0]
+    /// Database that Consul's keys share with Redis clients; must match on all nodes [default: one
+    /// of their own, or 0 in a store from before 0.1.6]
     #[arg(long, value_name = "N", help_heading = "Consul")]
     pub consul_database: Option<String>,
 

@@ -158,8 +158,10 @@ pub struct ConsulSettings {
     pub listen: Option<String>,
     /// The address for DNS.
     pub dns_listen: Option<String>,
-    /// The database of the keys.
+    /// The database of the keys, if `is_shared`.
     pub database: u8,
+    /// Whether `--consul-database` is set. Otherwise the store determines the database.
+    pub is_shared: bool,
     /// The name of the datacenter, in lower case.
     pub datacenter: String,
     /// Whether sessions and critical instances end without Consul's grace periods.
@@ -183,10 +185,12 @@ impl ConsulSettings {
                 false => Err("a name of up to 63 letters, digits, hyphens and underscores".into()),
             }
         };
+        let shared = given(raw, "consul_database", database)?;
         Ok(ConsulSettings {
             listen: given(raw, "consul_listen", value::address)?,
             dns_listen: given(raw, "dns_listen", value::address)?,
-            database: given(raw, "consul_database", database)?.unwrap_or(0),
+            database: shared.unwrap_or(0),
+            is_shared: shared.is_some(),
             datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
             has_exact_timers: given(raw, "consul_exact_timers", value::boolean)?.unwrap_or(false),
             check_networks: given(raw, "consul_check_networks", str::parse)?.unwrap_or_default(),

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kvorum_client::Login;
@@ -42,7 +42,7 @@ pub struct Network {
     /// The database of this node's Memcached port, if it has one.
     pub memcached_database: Option<u8>,
     /// The database of this node's Consul port, if it has one.
-    pub consul_database: Option<u8>,
+    pub consul_database: Arc<OnceLock<u8>>,
     /// Whether this node serves Consul's catalog, by HTTP or DNS.
     pub has_catalog: bool,
     /// The groups.

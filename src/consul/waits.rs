@@ -75,7 +75,8 @@ type Table = BTreeMap<Vec<u8>, Watched>;
 /// The subjects of a member's blocking queries.
 #[derive(Default)]
 pub struct Waits {
-    database: u8,
+    /// The database of the keys. It may change only while no query waits for one.
+    pub database: u8,
     keys: Table,
     prefixes: Table,
     topics: Table,

@@ -121,6 +121,9 @@ delays! {
     Forming, "forming", All,
         "the group has not confirmed its place in the store",
         "start all machines or groups, and see `kvorum shard list`";
+    ClientPause, "client_pause", All,
+        "CLIENT PAUSE is in effect",
+        "wait for its end, or send CLIENT UNPAUSE to any node";
 }
 
 /// The delays of a node's writes since its start.

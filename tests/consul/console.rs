@@ -19,7 +19,13 @@ struct Console {
 impl Console {
     fn start() -> (Server, Api, Console) {
         let mut console = Console { address: free_address(), token: "none".into() };
-        let (server, api) = node(&["--console-listen", &console.address, "--fsync", "never"]);
+        let (server, api) = node(&[
+            "--console-listen",
+            &console.address,
+            "--fsync",
+            "never",
+            "--consul-database=0",
+        ]);
         console.log_in(json!({}));
         (server, api, console)
     }

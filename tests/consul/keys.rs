@@ -9,9 +9,11 @@ use crate::support::resp::{Resp, ask, encode};
 use crate::support::server::Server;
 use crate::support::until;
 
-/// Starts a node, and connects a Redis client.
+/// Starts a node that shares database 0, or that of `flags`, and connects a Redis client.
 fn shared(flags: &[&str]) -> (Server, Api, Resp) {
-    let (server, api) = node(&[&["--fsync=never"], flags].concat());
+    let has_database = flags.iter().any(|it| it.starts_with("--consul-database"));
+    let database: &[&str] = if has_database { &[] } else { &["--consul-database=0"] };
+    let (server, api) = node(&[&["--fsync=never"], database, flags].concat());
     let redis = Resp::connect(server.address());
     (server, api, redis)
 }

@@ -5,6 +5,7 @@ mod catalog;
 mod checks;
 mod clients;
 mod console;
+mod database;
 mod differential;
 mod dns;
 mod guarantees;

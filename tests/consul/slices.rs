@@ -155,7 +155,8 @@ fn a_read_of_the_catalog_keeps_its_first_version() {
 
 /// Starts a node whose listing has 12 MB, more than a socket holds.
 fn with_long_listing(output_max: &str) -> (Server, Api) {
-    let (server, api) = node(&["--client-output-max", output_max, "--fsync=never"]);
+    let (server, api) =
+        node(&["--client-output-max", output_max, "--fsync=never", "--consul-database=0"]);
     let mut client = Resp::connect(server.address());
     for key in 0..90 {
         assert_eq!(ask(&mut client, &format!("SETRANGE k{key} 99999 v")), ":100000");
@@ -174,7 +175,8 @@ fn begin_listing(api: &Api) -> Pending {
 
 #[test]
 fn an_oversized_listing_is_refused_without_reading_its_values() {
-    let (server, api) = node(&["--client-output-max=4mb", "--spill-everything=true"]);
+    let (server, api) =
+        node(&["--client-output-max=4mb", "--spill-everything=true", "--consul-database=0"]);
     let mut admin = Resp::connect(server.address());
     (0..30).for_each(|key| _ = api.put(&format!("kv/k{key}"), "v".repeat(100_000)));
     let mut reads = || {
@@ -196,7 +198,7 @@ fn a_change_of_permissions_applies_to_the_keys_that_a_listing_has_read() {
         return;
     }
     for (rules, count) in [("resetkeys ~z*", Some(1)), ("~a*", Some(602)), ("resetkeys", None)] {
-        let (server, api) = node(&["--spill-everything=true"]);
+        let (server, api) = node(&["--spill-everything=true", "--consul-database=0"]);
         let mut admin = Resp::connect(server.address());
         assert_eq!(ask(&mut admin, "ACL SETUSER app on nopass +@all ~b* ~z*"), "+OK");
         // Only the last key has a value, for which the last slice waits.

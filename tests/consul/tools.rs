@@ -49,7 +49,8 @@ fn register(api: &Api) {
 #[test]
 fn memcached_clients_see_half_of_the_flags_and_keep_all() {
     let address = free_address();
-    let (_server, api) = node(&["--memcached-listen", &address, "--memcached-database", "0"]);
+    let (_server, api) =
+        node(&["--memcached-listen", &address, "--memcached-database", "0", "--consul-database=0"]);
     let (mut client, flags) = (Raw::connect(&address), 1_u64 << 63 | 7);
     api.put(&format!("kv/k?flags={flags}"), "1");
     for (request, reply) in [
@@ -172,7 +173,7 @@ mod slow {
 
     #[test]
     fn exports_have_the_flags_and_backups_have_everything() {
-        let ((server, api), temp) = (node(&[]), tempfile::tempdir().unwrap());
+        let ((server, api), temp) = (node(&["--consul-database=0"]), tempfile::tempdir().unwrap());
         let (at, session) = (temp.path().display(), api.session(json!({ "TTL": "1h" })));
         api.put(&format!("kv/k?flags={}&acquire={session}", u64::MAX), "v");
         register(&api);
@@ -202,7 +203,10 @@ mod slow {
         }
         run(&server, &format!("restore {at}/backup --data {at}/data"), 0, &[]);
         let api = Api::at(&free_address());
-        let _copy = Server::start_in(&temp.path().join("data"), &["--consul-listen", &api.address]);
+        let _copy = Server::start_in(
+            &temp.path().join("data"),
+            &["--consul-listen", &api.address, "--consul-database=0"],
+        );
         assert_eq!(state(&api), before);
     }
 

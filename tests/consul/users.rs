@@ -35,7 +35,7 @@ fn a_rejected_token_is_checked_once_if_no_authentication_is_required() {
 
 #[test]
 fn key_patterns_limit_reads_listings_and_writes() {
-    let (server, api) = node(&[]);
+    let (server, api) = node(&["--consul-database=0"]);
     let mut admin = Resp::connect(server.address());
     ask(&mut admin, "MSET app/a 1 app/b 1 apple 1 private/a 1 shared/a 1");
     let app = add_user(&mut admin, &api, "app", "~app/* %R~shared/* +@read +@write");

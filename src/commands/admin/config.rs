@@ -1,20 +1,21 @@
 //! `CONFIG`: the Redis settings that clients and tools query, and kvorum's own. `CONFIG SET`
-//! changes a node's local settings until it restarts. Replicated settings go through the log as a
-//! `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
+//! changes a node's local settings until it restarts. Replicated settings, and the
+//! [limits](super::limits) of a group, go through the log as a `CONFIG REPLICATE`, and are stored
+//! in [`SETTINGS`].
 
-use kvorum_protocol::cluster_version::{HARDENED, Rules};
+use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_6, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
 use kvorum_protocol::notices::Notices;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::parameters::{self, count, memory, number};
+use super::limits::{self, GroupLimit};
+use super::parameters::{self, count, number};
 use super::records::CONFIG_RECORD;
 use super::server::SERVER;
 use super::unsupported::CONFIG_REWRITE;
 use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
-use crate::database_limits::EvictionPolicy;
 use crate::effects::LogKind;
 use crate::effects::{
     After, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
@@ -65,7 +66,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .complexity("O(N) where N is the number of settings")
         .arguments(&[many(argument("parameter", Kind::Pattern))]),
     row("config|set", -4, Handler::Barrier(set), ADMIN)
-        .summary("Changes replicated settings, or those of this node until it restarts.")
+        .summary("Changes settings and limits of the group, or logging on this node.")
         .secrets(Secrets::Of(secrets))
         .targets(Targets::PairNames)
         .since("2.0.0")
@@ -76,6 +77,12 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("Changes replicated settings; the log entry that CONFIG SET makes for them.")
         .role(Role::ReplicatesSettings)
         .cluster_version(HARDENED)
+        .options_version(|args| match parse_replicate(args, RELEASE_0_1_6) {
+            Ok(items) if items.iter().any(|(key, _)| key.starts_with(GroupLimit::PREFIX)) => {
+                RELEASE_0_1_6
+            }
+            _ => HARDENED,
+        })
         .complexity("O(N) where N is the number of settings")
         .arguments(PAIRS),
     row("config|resetstat", 2, Handler::Barrier(reset_statistics), ADMIN)
@@ -170,12 +177,9 @@ fn replicate<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let pairs: Vec<_> =
-        parse_replicate(args, keys.cluster_version())?.iter().map(Setting::pair).collect();
+    let items = parse_replicate(args, keys.cluster_version())?;
     within(keys, SETTINGS, |settings| {
-        pairs
-            .iter()
-            .for_each(|(name, value)| settings.set(name.as_bytes(), value.as_bytes(), None));
+        items.iter().for_each(|(key, value)| settings.set(key.as_bytes(), value.as_bytes(), None));
     });
     keys.reload_settings();
     reply.simple("OK");
@@ -184,20 +188,28 @@ fn replicate<'a>(
 
 const INVALID_CLASS: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
+/// Returns the keys and values that a `CONFIG REPLICATE` stores.
 fn parse_replicate(
     args: Arguments<'_>,
     cluster_version: u16,
-) -> Result<Vec<Setting>, CommandError<'_>> {
+) -> Result<Vec<(String, String)>, CommandError<'_>> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
     let parse = |(name, value): (_, &[u8])| {
+        let refuse = |why| CommandError::NoSetting { name, why };
+        let lower = String::from_utf8_lossy(name).to_ascii_lowercase();
+        if Rules::of(cluster_version).replicates_pauses_and_limits
+            && let Some(limit) = GroupLimit::parse(&lower, value).map_err(refuse)?
+        {
+            return Ok((GroupLimit::key_of(&limit.setting), limit.encode()));
+        }
         let is_too_new = !Rules::of(cluster_version).has_arrays
             && is(name, NOTIFY_KEYSPACE_EVENTS)
             && value.contains(&b'a');
         let setting = if is_too_new { Err(INVALID_CLASS) } else { replicated(name, value) };
         let setting = setting.and_then(|it| it.ok_or("not a replicated setting"));
-        setting.map_err(|why| CommandError::NoSetting { name, why })
+        setting.map(|it| (lower, it.pair().1)).map_err(refuse)
     };
     args.pairs_from(2).map(parse).collect()
 }
@@ -207,9 +219,19 @@ pub(crate) fn sets_valid_settings(args: Arguments<'_>) -> bool {
     parse_replicate(args, HARDENED).is_ok()
 }
 
-/// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty.
-pub fn replicate_call<'a>(settings: &[Setting], scratch: &'a mut Vec<u8>) -> Call<'a> {
-    let pairs: Vec<_> = settings.iter().map(Setting::pair).collect();
+/// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty. `flags`
+/// has the limits with which this node was started.
+pub fn replicate_call<'a>(
+    settings: &[Setting],
+    flags: &[Setting],
+    scratch: &'a mut Vec<u8>,
+) -> Call<'a> {
+    let pair = |setting: &Setting| {
+        let name = setting.pair().0;
+        let flag = flags.iter().find(|flag| flag.pair().0 == name).cloned();
+        (name, GroupLimit { setting: setting.clone(), flag }.encode())
+    };
+    let pairs: Vec<_> = settings.iter().map(pair).collect();
     let mut words = vec!["CONFIG", "REPLICATE"];
     words.extend(pairs.iter().flat_map(|(name, value)| [*name, value.as_str()]));
     Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
@@ -237,45 +259,34 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
         least => Ok(Setting::LogThreshold(kind, u64::try_from(least).ok())),
     };
     let length = |kind| count(value).map(|length| Setting::LogLength(kind, length));
-    Ok(Some(match name {
-        "client-output-max" => match usize::try_from(memory(value)?) {
-            Ok(0) => return Err("argument must be at least 1"),
-            Ok(bytes) => Setting::ClientOutputMax(bytes),
-            Err(_) => return Err("argument must be a memory value"),
-        },
-        "database-limits" if facts.settings.machine_memory.is_some() => {
+    match limits::parse(name, value)? {
+        Some(Setting::DatabaseLimits(_)) if facts.settings.machine_memory.is_some() => {
             return Err("restart each machine with the new --database-limits");
         }
-        "database-limits" => Setting::DatabaseLimits(String::from_utf8_lossy(value).parse().or(
-            Err("argument must be a list such as 1=512mb:lru,2=1gb, with each database from 0 to \
-                 15 at most once, sizes of at least 1mb, and the policies of --evict"),
-        )?),
+        Some(Setting::ConnectionsMax(count)) if count > facts.connections_room => {
+            return Err("there is room for no more than the node was started with");
+        }
+        Some(limit) => return Ok(Some(limit)),
+        None => {}
+    }
+    Ok(Some(match name {
+        NOTIFY_KEYSPACE_EVENTS
+            if value.contains(&b'm') && !facts.notices.to_string().contains('m') =>
+        {
+            return Err("reads are not in the log, so there are no keymiss events; remove 'm'");
+        }
         "latency-monitor-threshold" => Setting::LatencyThreshold(count(value)?),
         "loglevel" => {
             Setting::LogLevel(LogLevel::read(value).ok_or(
                 "argument(s) must be one of the following: debug, verbose, notice, warning",
             )?)
         }
-        "maxclients" => match count(value)? {
-            0 => return Err("argument must be at least 1"),
-            count if count > facts.connections_room => {
-                return Err("there is room for no more than the node was started with");
-            }
-            count => Setting::ConnectionsMax(count),
-        },
-        "maxmemory" => Setting::MemoryMax(Some(memory(value)?).filter(|bytes| *bytes > 0)),
-        "maxmemory-policy" => Setting::EvictionPolicy(EvictionPolicy::read(value).ok_or(
-            "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
-             volatile-random, volatile-ttl, volatile-lrm, allkeys-lru, allkeys-lfu, \
-             allkeys-random, allkeys-lrm, noeviction",
-        )?),
         "slowlog-log-slower-than" | SLOWER_THAN => threshold(LogKind::Slow)?,
         "slowlog-max-len" | SLOW_LOG_LENGTH => length(LogKind::Slow)?,
         "commandlog-request-larger-than" => threshold(LogKind::LargeRequest)?,
         "commandlog-large-request-max-len" => length(LogKind::LargeRequest)?,
         "commandlog-reply-larger-than" => threshold(LogKind::LargeReply)?,
         "commandlog-large-reply-max-len" => length(LogKind::LargeReply)?,
-        "tracking-table-max-keys" => Setting::TrackedKeysMax(count(value)?),
         _ => match parameters::parse(name, value)? {
             Some((name, value)) => Setting::Tuning(name, value),
             None => return replicated(name.as_bytes(), value),

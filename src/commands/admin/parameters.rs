@@ -1,5 +1,6 @@
 //! Redis's tuning parameters, which have no counterpart in kvorum. Libraries and deployment tools
-//! set them, so a node validates and remembers their values. None of them has an effect.
+//! set them, so a node validates and remembers their values. None of them has an effect, so a
+//! value that would tighten a limit is refused.
 
 use kvorum_protocol::size;
 
@@ -11,7 +12,8 @@ enum Type {
     Integer,
     Count,
     Memory,
-    MemoryOrPercent,
+    /// A limit that is 0 for none, or at least this. The text is the error for a lower one.
+    Unenforced(u64, &'static str),
     /// One of these words, and the error for any other.
     Choice(&'static [&'static str], &'static str),
     SavePoints,
@@ -24,6 +26,17 @@ const SANITIZING: Type = Type::Choice(
     "argument(s) must be one of the following: no, yes, clients",
 );
 
+const SCRIPT_TIME: Type =
+    Type::Unenforced(5000, "scripts are limited by steps, not by time; set script-steps-max");
+
+const QUERY_BUFFER: Type = Type::Unenforced(
+    1 << 30,
+    "requests are limited by --value-bytes-max and --transaction-bytes-max; set those",
+);
+
+const CLIENT_MEMORY: Type =
+    Type::Unenforced(u64::MAX, "unread replies are limited by client-output-max; set that");
+
 /// The names, type and default value of each parameter.
 const PARAMETERS: &[(&[&str], Type, &str)] = &[
     (&["activedefrag"], SWITCH, "no"),
@@ -31,8 +44,8 @@ const PARAMETERS: &[(&[&str], Type, &str)] = &[
     (&["aof-use-rdb-preamble"], SWITCH, "yes"),
     (&["auto-aof-rewrite-min-size"], Type::Memory, "67108864"),
     (&["auto-aof-rewrite-percentage"], Type::Count, "100"),
-    (&["busy-reply-threshold", "lua-time-limit"], Type::Count, "5000"),
-    (&["client-query-buffer-limit"], Type::Memory, "1073741824"),
+    (&["busy-reply-threshold", "lua-time-limit"], SCRIPT_TIME, "5000"),
+    (&["client-query-buffer-limit"], QUERY_BUFFER, "1073741824"),
     (&["dynamic-hz"], SWITCH, "yes"),
     (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], Type::Count, "128"),
     (&["hash-max-listpack-value", "hash-max-ziplist-value"], Type::Memory, "64"),
@@ -48,7 +61,7 @@ const PARAMETERS: &[(&[&str], Type, &str)] = &[
     (&["lfu-log-factor"], Type::Count, "10"),
     (&["list-compress-depth"], Type::Count, "0"),
     (&["list-max-listpack-size", "list-max-ziplist-size"], Type::Integer, "-2"),
-    (&["maxmemory-clients"], Type::MemoryOrPercent, "0"),
+    (&["maxmemory-clients"], CLIENT_MEMORY, "0"),
     (&["maxmemory-samples"], Type::Count, "5"),
     (&["rdbcompression"], SWITCH, "no"),
     (&["repl-backlog-size"], Type::Memory, "1048576"),
@@ -88,11 +101,13 @@ pub(super) fn parse(
     let value = match (*kind, value) {
         (Type::Integer, _) => number(value)?.to_string(),
         (Type::Count, _) => count::<u64>(value)?.to_string(),
-        (Type::MemoryOrPercent, [percent @ .., b'%']) => match count::<u64>(percent)? {
-            percent @ ..=100 => format!("{percent}%"),
-            _ => return Err("percentage argument must be less or equal to 100"),
+        (Type::Unenforced(..), b"0%") => "0".to_owned(),
+        (Type::Unenforced(_, error), [.., b'%']) => return Err(error),
+        (Type::Unenforced(least, error), _) => match memory(value)? {
+            limit if (1..least).contains(&limit) => return Err(error),
+            limit => limit.to_string(),
         },
-        (Type::Memory | Type::MemoryOrPercent, _) => memory(value)?.to_string(),
+        (Type::Memory, _) => memory(value)?.to_string(),
         (Type::Choice(words, error), _) => {
             (*words.iter().find(|word| is(value, word)).ok_or(error)?).to_owned()
         }

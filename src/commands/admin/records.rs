@@ -4,13 +4,14 @@
 use std::fmt;
 
 use kvorum_protocol::cluster_version::{
-    COMMANDS, ETCD, RELEASE_0_1_3, RELEASE_0_1_4, RELEASE_0_1_5, Rules,
+    COMMANDS, ETCD, RELEASE_0_1_3, RELEASE_0_1_4, RELEASE_0_1_5, RELEASE_0_1_6, Rules,
 };
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
+use super::consul_database::ConsulDatabase;
 use super::lifecycle::ADMIN;
 use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{KeyspaceMut, within};
@@ -51,6 +52,8 @@ pub enum Record {
     Subscribers,
     /// The memory of all search indexes, which a node reserves while it rebuilds them.
     IndexBytes,
+    /// The [`ConsulDatabase`].
+    ConsulDatabase,
 }
 
 impl Record {
@@ -74,6 +77,7 @@ impl Record {
                 Record::DatabaseLimits,
                 Record::Subscribers,
                 Record::IndexBytes,
+                Record::ConsulDatabase,
             ]
             .into_iter()
             .find(|record| record.to_string() == name),
@@ -88,6 +92,7 @@ impl Record {
             Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
             Record::DatabaseLimits => RELEASE_0_1_4,
             Record::Subscribers | Record::IndexBytes => RELEASE_0_1_5,
+            Record::ConsulDatabase => RELEASE_0_1_6,
         }
     }
 }
@@ -104,6 +109,7 @@ impl fmt::Display for Record {
             Record::DatabaseLimits => f.write_str("database-limits"),
             Record::Subscribers => f.write_str("subscribers"),
             Record::IndexBytes => f.write_str("index-bytes"),
+            Record::ConsulDatabase => f.write_str(ConsulDatabase::KEY),
         }
     }
 }
@@ -120,6 +126,12 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     };
     if args.get(3).len() > bytes_max {
         return Err(CommandError::Words(error));
+    }
+    if record == Record::ConsulDatabase {
+        let wanted = ConsulDatabase::decode(args.get(3)).ok_or(CommandError::DbIndex)?;
+        if ConsulDatabase::stored(keys).is_some() || keys.count(wanted.0).keys > 0 {
+            return Err(CommandError::Words("ERR Consul has a database, or that one has keys"));
+        }
     }
     let key = record.to_string();
     within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));

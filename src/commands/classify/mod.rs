@@ -3,6 +3,7 @@
 pub(crate) mod blocking;
 pub(crate) mod memory;
 pub(crate) mod observed;
+pub mod pause;
 pub mod reach;
 pub(crate) mod read_only;
 pub(crate) mod replies;
@@ -11,38 +12,13 @@ pub(crate) mod values;
 use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::request::{Read, Request};
-use kvorum_protocol::resp::{Args, Arguments};
+use kvorum_protocol::resp::Args;
 
 use crate::connection::CommandNumber;
-use crate::data::scripts::changes_no_keys;
-use crate::keyspace::{Keyspace, Target};
-use crate::spec::StateHandler;
+use crate::keyspace::Target;
 use crate::spec::flag::Flag;
-use crate::spec::key_spec::KeyUse;
 use crate::spec::traits::{Reach, Role};
 use crate::table::resolve;
-use crate::table::spelled::Spelled;
-
-/// Whether `CLIENT PAUSE WRITE` delays a request. As in Redis, that excludes a script with the flag
-/// `no-writes`, and includes a read whose result Redis caches in the value.
-#[must_use]
-pub fn counts_as_write(request: &Request<'_>, keys: &dyn Keyspace) -> bool {
-    match Spelled::of(request, &mut Args::new()) {
-        Spelled::Command(args, _) => may_write(args, keys),
-        Spelled::Transaction(transaction) => {
-            transaction.calls(true).any(|call| may_write(Args::new().load(call), keys))
-        }
-        Spelled::Nothing => matches!(request, Request::Write(_)),
-    }
-}
-
-fn may_write(args: Arguments<'_>, keys: &dyn Keyspace) -> bool {
-    let Ok(row) = resolve(args) else { return false };
-    match row.run.state_alone() {
-        Some(StateHandler::Write(_)) => !changes_no_keys(row, args, keys),
-        _ => row.about.keys.iter().any(|spec| spec.usage == KeyUse::ReadCached),
-    }
-}
 
 fn any_call(request: &Request<'_>, mut test: impl FnMut(Call<'_>) -> bool) -> bool {
     match *request {

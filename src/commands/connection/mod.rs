@@ -127,8 +127,9 @@ impl ConnectionState {
         }
     }
 
+    /// Makes a command the current one, which the statistics then count.
     #[inline]
-    pub(crate) fn begin_command(&mut self, command: CommandNumber) {
+    pub fn begin_command(&mut self, command: CommandNumber) {
         self.command = command;
     }
 

@@ -9,6 +9,7 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use super::collection::charge;
 use super::keys::{READ, check_headroom, copied};
+use crate::admin::consul_database::{check_unreserved, reserved};
 use crate::command_error::{Checked, CommandError};
 use crate::glob;
 use crate::key_order::position;
@@ -308,6 +309,7 @@ fn flushdb<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     check_flush(args)?;
+    check_unreserved(keys, &[keys.database()])?;
     keys.flush(keys.database());
     (keys.database() == 0).then(|| keys.drop_indexes());
     reply.simple("OK");
@@ -320,7 +322,8 @@ fn flushall<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     check_flush(args)?;
-    (0..DATABASES).for_each(|database| keys.flush(database));
+    let spared = reserved(keys);
+    (0..DATABASES).filter(|it| Some(*it) != spared).for_each(|database| keys.flush(database));
     keys.drop_indexes();
     reply.simple("OK");
     Ok(())
@@ -352,6 +355,7 @@ fn swapdb(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
     short_integer(args.get(1)).map_err(|_| CommandError::Words("ERR invalid first DB index"))?;
     short_integer(args.get(2)).map_err(|_| CommandError::Words("ERR invalid second DB index"))?;
     let (one, other) = (database(args.get(1))?, database(args.get(2))?);
+    check_unreserved(keys, &[one, other])?;
     // Locks stay in their database, which a script's write overlay cannot represent.
     let is_script = keys.leases().is_none();
     if is_script

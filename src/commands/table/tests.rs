@@ -118,10 +118,13 @@ fn a_row_is_unknown_before_its_cluster_version() {
         let mut bytes = Vec::new();
         Call::encode(0, words.iter().copied(), &mut bytes);
         let needed = cluster_version_of(&Op::Call(Call::written(&bytes)));
-        assert_eq!(needed, row.about.cluster_version, "{}", row.name);
+        // Earlier releases have these commands, but execute them without an entry.
+        let was_local = matches!(row.name, "client|pause" | "client|unpause");
+        let since = row.about.cluster_version;
+        assert_eq!(needed, if was_local { 12 } else { since }, "{}", row.name);
         for version in COMMANDS..=NEWEST {
             let is_known = with_args(&words, |args| named(args, version).is_ok());
-            assert_eq!(is_known, version >= needed, "{} under version {version}", row.name);
+            assert_eq!(is_known, version >= since, "{} under version {version}", row.name);
         }
     }
 }

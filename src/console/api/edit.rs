@@ -268,8 +268,10 @@ impl Session {
     /// `SET` clears the flags that Memcached and Consul clients need, and `MCSET` the TTL.
     fn set_string(&mut self, key: &[u8], value: &[u8]) -> Result<Vec<Command>, Error> {
         let network = &self.store.network;
-        let ports =
-            [("Memcached", network.memcached_database), ("Consul", network.consul_database)];
+        let ports = [
+            ("Memcached", network.memcached_database),
+            ("Consul", network.consul_database.get().copied()),
+        ];
         if let Some((protocol, _)) = ports.iter().find(|it| it.1 == Some(self.store.database()))
             && !self.permits(&[b"MCGET", key])
         {

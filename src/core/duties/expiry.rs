@@ -47,8 +47,6 @@ pub(crate) struct Expiry {
     is_deferred: bool,
     /// The time of the last tick.
     ticked_at: Instant,
-    /// Expired keys are not removed before this time.
-    paused_until: Instant,
     pub(super) lease_clock: LeaseClock,
 }
 
@@ -76,11 +74,6 @@ impl Expiry {
         let Some(first) = first else { return lease_tick };
         let left = Duration::from_millis(first.0.saturating_sub(replicated.state.read_time.0));
         self.next_tick(left).min(lease_tick)
-    }
-
-    /// Delays the removal of expired keys, which stay invisible.
-    pub(crate) fn pause_expiry(&mut self, until: Instant) {
-        self.paused_until = until;
     }
 
     /// Appends the entry that sets log time back to `time`.
@@ -123,8 +116,7 @@ impl Expiry {
         let has_writes = replicated.raft.log().next_index() > self.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut lease_keys) = (0, 0);
-        let is_paused =
-            now.monotonic < self.paused_until || is_holding(&replicated.state.store, time);
+        let is_paused = is_holding(&replicated.state.store, time);
         self.is_deferred |= is_paused;
         let times = [(!is_paused).then_some(time), leases_until];
         let visited_max =

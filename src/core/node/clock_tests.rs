@@ -329,9 +329,11 @@ fn log_time_returns_to_corrected_clocks() {
         assert!(world.write().1 > 364 * DAY_MS);
         world.call("LEASE GRANT 5000");
         world.call("SET expired v PX 50");
-        world.nodes[0].expiry.pause_expiry(Instant::NEVER);
-        world.call("SET unremoved v PX 50");
-        world.write();
+        world.call("SET unremoved v PX 150");
+        world.call("CLIENT PAUSE 3600000 WRITE");
+        world.call("CLIENT PAUSE 3600000 WRITE");
+        let store = world.nodes[0].store();
+        assert!(store.expiry().due_items(store.time()).any(|it| it.key() == b"unremoved"));
         world.set_clocks(0);
         world.pass(2000);
         world.assert_right();

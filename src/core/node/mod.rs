@@ -305,12 +305,6 @@ impl Node {
         self.replicated.raft.note_long_command(now.monotonic, took);
     }
 
-    /// Delays the removal of expired keys, which stay invisible. Leases still expire.
-    #[inline]
-    pub fn pause_expiry(&mut self, until: Instant) {
-        self.expiry.pause_expiry(until)
-    }
-
     /// Takes the unreported state mismatch, if any. Unless it is a [`Disagreement::Split`], the
     /// node must not send any further reply or message.
     #[inline]

@@ -281,6 +281,16 @@ impl Raft {
         self.following.acknowledge(&mut self.local);
     }
 
+    /// Returns the commit index in the leader's first message. A leader returns its last entry.
+    #[must_use]
+    pub fn first_known_commit(&self) -> Option<LogIndex> {
+        if self.is_leader() {
+            Some(self.log().end().index)
+        } else {
+            self.following.first_leader_commit
+        }
+    }
+
     /// Whether the log has all entries that were committed at the leader's first message.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.following.first_leader_commit.is_some_and(|commit| commit <= self.following.matched)

@@ -10,6 +10,7 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
+use kvorum_commands::ClientPause;
 use kvorum_commands::{ListedPage, listed_page, lists_keys, needs_sync};
 use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
@@ -198,7 +199,17 @@ impl ReplicatedState {
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
     pub(crate) fn may_remove(&self, last: LogIndex) -> bool {
-        self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
+        self.is_ready()
+            && !self.raft.is_transferring()
+            && last <= self.raft.log().applied()
+            && self.client_pause().is_none()
+    }
+
+    /// Returns the `CLIENT PAUSE` that is in effect.
+    #[inline(always)]
+    #[must_use]
+    pub fn client_pause(&self) -> Option<ClientPause> {
+        self.state.store.pause.filter(|pause| self.state.read_time < pause.until)
     }
 
     /// Counts a write that has to wait, and returns its outcome.

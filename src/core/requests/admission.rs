@@ -1,10 +1,11 @@
 //! Decides whether a client's write may enter the leader's log.
 
+use kvorum_commands::pause::{changes_pause, counts_as_write};
 use kvorum_commands::{cluster_version_of, may_begin_import};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
-use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, SessionSequence};
+use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
 use kvorum_state::import::is_following;
 use kvorum_state::store::tier::Pressure;
 
@@ -36,6 +37,8 @@ pub(crate) struct Admission {
     last_user_change: LogIndex,
     /// The last entry that may begin an import.
     last_import: LogIndex,
+    /// The last entry of this leader that may begin or end a `CLIENT PAUSE`.
+    last_pause_change: LogIndex,
     /// The fingerprint of the users when this leader last replicated.
     announced_users: Option<u64>,
 }
@@ -55,9 +58,29 @@ impl Admission {
             && replicated.raft.is_leader()
     }
 
+    /// Whether this leader has yet to apply an entry that may begin or end a pause.
+    #[inline(always)]
+    pub(super) fn awaits_pause_change(&self, replicated: &ReplicatedState) -> bool {
+        self.last_pause_change > replicated.raft.log().applied() && replicated.raft.is_leader()
+    }
+
+    /// Whether a pause is in effect, or may be when the next entry is applied.
+    #[inline(always)]
+    pub(super) fn may_pause(&self, replicated: &ReplicatedState) -> bool {
+        replicated.client_pause().is_some() || self.awaits_pause_change(replicated)
+    }
+
+    /// Whether a write must wait for a `CLIENT PAUSE`.
+    #[inline(always)]
+    pub(super) fn pauses(&self, replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+        self.may_pause(replicated)
+            && counts_as_write(&Request::Write(*command), &replicated.state.view(0))
+    }
+
     /// Finds the user changes that earlier leaders have left in the log of a new one.
     pub(super) fn find_user_changes(&mut self, replicated: &ReplicatedState) {
         self.announced_users = None;
+        self.last_pause_change = LogIndex(0);
         let batches = replicated.raft.log().batches_from(replicated.raft.log().applied().next());
         self.last_user_change = batches.filter_map(last_user_change_in).last().unwrap_or_default();
     }
@@ -126,6 +149,11 @@ impl Admission {
         }
         if may_begin_import(&command.op) {
             self.last_import = index;
+        }
+        if changes_pause(&command.op) {
+            self.last_pause_change = index;
+            // Each member delays its own clients, so all must apply it at once.
+            replicated.raft.await_commit(None, index);
         }
         Ok(index)
     }

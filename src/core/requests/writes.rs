@@ -6,6 +6,7 @@
 //! least a majority, and so does one that an import may cause to be refused.
 
 use kvorum_commands::is_forwardable;
+use kvorum_commands::pause::changes_pause;
 use kvorum_commands::reach::uses_data;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Request};
 use kvorum_state::outcome::ApplyResult;
@@ -66,6 +67,11 @@ impl Requests {
         (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
     ) -> WriteOutcome {
+        if (to.forwards || replicated.raft.is_leader())
+            && self.admission.pauses(replicated, command)
+        {
+            return replicated.delay(Delay::ClientPause);
+        }
         let needed = match self.admission.admit(replicated, command, options) {
             Ok(needed) => needed,
             // The leader would hold a forwarded write, which would then have an open outcome.
@@ -110,8 +116,8 @@ impl Requests {
         }
     }
 
-    /// Forwards a write that this node cannot admit itself, if it may. Pub/sub messages and
-    /// replicated settings are forwarded for all connections.
+    /// Forwards a write that this node cannot admit itself, if it may. Pub/sub messages, pauses
+    /// and replicated settings are forwarded for all connections.
     #[inline(never)]
     fn forward_or_refuse(
         &mut self,
@@ -129,7 +135,10 @@ impl Requests {
             // The reply needs the applied entry, so the write would time out with an open outcome.
             return WriteOutcome::Refused(refusal);
         }
-        let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
+        let is_for_all = || match command.op {
+            Op::Call(call) => is_forwardable(call) || changes_pause(&command.op),
+            _ => false,
+        };
         let has_version = || {
             replicated.state.metadata.rules().forwards_writes && replicated.raft.leader().is_some()
         };

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kvorum_config::Settings;
 use kvorum_console::{Connector, Guard, Network, Pages, PublishedMap, PublishedUsers};
@@ -67,6 +67,8 @@ pub struct Console {
     pub users: PublishedUsers,
     /// The groups of a sharded store.
     pub map: PublishedMap,
+    /// The database of the Consul port.
+    pub consul_database: Arc<OnceLock<u8>>,
 }
 
 /// Starts serving `listener`.
@@ -83,11 +85,12 @@ pub fn open(
     let (clients, to_clients) = Listener::local()?;
     let (etcd, to_etcd) = config.etcd_port.is_some().then(Listener::local).transpose()?.unzip();
     let (users, map) = (PublishedUsers::default(), PublishedMap::default());
+    let consul_database = Arc::default();
     let network = Network {
         clients: Box::new(to_clients),
         etcd: to_etcd.map(|it| Box::new(it) as _),
         memcached_database: settings.memcached.as_ref().map(|port| port.database),
-        consul_database: settings.consul.listen.as_ref().map(|_| settings.consul.database),
+        consul_database: Arc::clone(&consul_database),
         has_catalog: settings.consul.listen.is_some() || settings.consul.dns_listen.is_some(),
         map: map.clone(),
         tls: tls_of(config)
@@ -95,7 +98,7 @@ pub fn open(
         kept: Arc::default(),
     };
     kvorum_console::serve(listener, guard, network, users.clone(), monitor)?;
-    Ok(Console { clients, etcd, users, map })
+    Ok(Console { clients, etcd, users, map, consul_database })
 }
 
 impl Pages for MonitorHandle {

@@ -5,6 +5,7 @@
 //! `check` derives Sentinel's events from this node's own view, so they need no log entry.
 //! `member_changes` uses records to pass the requests of etcd clients to the leader.
 
+pub mod consul;
 mod limits;
 pub mod member_changes;
 mod password;

@@ -266,7 +266,7 @@ impl Reactor {
         self.clients
             .server
             .begin_turn(now.monotonic, state.bytes() + state.store.key_index_bytes());
-        self.clients.server.refresh_memory_limit(now.monotonic, &mut self.group.replica.node);
+        self.clients.server.refresh_settings(now.monotonic, &mut self.group.replica.node);
         let is_idle = self.events.is_empty() && !has_log_status;
         self.dispatch_events(&now);
         if self.group.replica.has_expired_timer(&now)

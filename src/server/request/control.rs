@@ -1,27 +1,23 @@
 //! Runtime control by RESP commands: killing and pausing clients, settings, and statistics.
 
 use std::collections::HashSet;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
-use kvorum_commands::{LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog};
-use kvorum_core::{Instant, Node, Now};
+use kvorum_commands::{
+    ConsulDatabase, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
+};
+use kvorum_core::{Instant, Node, NodeConfig, Now};
 use kvorum_replica::blocking::End;
 use log::LevelFilter;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 
 use super::client::ClientState;
 use super::context::ServerContext;
+use super::group_limits::GroupLimits;
 use super::turn::{Pause, TurnContext};
 use crate::logging;
 use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
-
-/// An active `CLIENT PAUSE`.
-#[derive(Clone, Copy, Debug)]
-struct ClientPause {
-    until: Instant,
-    writes_only: bool,
-}
 
 /// Counters as they were at `CONFIG RESETSTAT`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,33 +47,28 @@ pub struct Control {
     pub killed: Vec<u64>,
     /// The settings that have no flag.
     pub settings: LocalSettings,
-    pause: Option<ClientPause>,
-    /// The connections that wait for the end of `pause`.
+    /// This node's `--consul-database`.
+    pub shared_consul_database: Option<u8>,
+    /// The database of the Consul port, for the console.
+    pub published_consul_database: Arc<OnceLock<u8>>,
+    /// The limits that this node has taken from the log.
+    pub(super) group_limits: GroupLimits,
+    /// The RESP connections that wait for the end of a `CLIENT PAUSE`.
     delayed: HashSet<u64>,
 }
 
 impl Control {
-    /// Whether `CLIENT PAUSE` is in effect.
-    #[inline]
-    pub fn is_paused(&self, now: Instant) -> bool {
-        self.pause.is_some_and(|pause| now < pause.until)
-    }
-
-    /// Whether the pause delays all commands, and not only writes.
-    pub fn pauses_all(&self) -> bool {
-        self.pause.is_some_and(|pause| !pause.writes_only)
-    }
-
-    /// Lets a connection wait for the end of the pause.
+    /// Lets a connection wait for the end of the pause, without a timeout.
     #[cold]
-    pub fn delay(&mut self, connection: u64) -> Pause {
-        self.delayed.insert(connection);
+    pub fn delay(&mut self, client: &mut ClientState) -> Pause {
+        client.admission_deadline = None;
+        self.delayed.insert(client.id);
         Pause::Backlog
     }
 
     /// Returns the number of connections that wait for the end of the pause.
-    pub fn delayed(&self, now: Instant) -> usize {
-        if self.is_paused(now) { self.delayed.len() } else { 0 }
+    pub fn delayed(&self, node: &Node) -> usize {
+        if node.replicated().client_pause().is_some() { self.delayed.len() } else { 0 }
     }
 
     /// Forgets a closed connection.
@@ -113,11 +104,7 @@ pub fn apply_effect(
                 turn.waiters.end(other.client.id, &end);
             }
         }
-        ServerEffect::Pause { for_ms, writes_only } => pause_clients(turn, for_ms, writes_only),
-        ServerEffect::Unpause => {
-            turn.server.control.pause = None;
-            turn.node.pause_expiry(turn.now.monotonic);
-        }
+        ServerEffect::Protect(is_protected) => client.is_protected = is_protected,
         ServerEffect::Shutdown => {
             log::info!("{}: SHUTDOWN by user {}", client.peer, client.user());
             let machine = getppid().filter(|_| turn.server.shards.logins.is_run_by_machine());
@@ -129,7 +116,7 @@ pub fn apply_effect(
         ServerEffect::ResetLatency => turn.server.control.slow_log.latency.clear(),
         ServerEffect::Configure(settings) => {
             settings.into_iter().for_each(|setting| configure(turn, setting));
-            turn.server.refresh_memory_limit(turn.now.monotonic, turn.node);
+            turn.server.refresh_settings(turn.now.monotonic, turn.node);
         }
         ServerEffect::ResetStatistics => reset_statistics(turn),
         ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
@@ -173,22 +160,6 @@ pub fn apply_effect(
     Ok(())
 }
 
-/// Executes `CLIENT PAUSE`.
-fn pause_clients(turn: &mut TurnContext<'_>, for_ms: u64, writes_only: bool) {
-    let (now, control) = (turn.now.monotonic, &mut turn.server.control);
-    let mut pause = ClientPause { until: now.after(Duration::from_millis(for_ms)), writes_only };
-    match control.pause.filter(|active| now < active.until) {
-        // A second pause can only extend the first, as in Redis.
-        Some(active) => {
-            pause.until = pause.until.max(active.until);
-            pause.writes_only &= active.writes_only;
-        }
-        None => control.delayed.clear(),
-    }
-    control.pause = Some(pause);
-    turn.node.pause_expiry(pause.until);
-}
-
 /// Executes `CONFIG RESETSTAT`.
 fn reset_statistics(turn: &mut TurnContext<'_>) {
     let (server, status) = (&mut *turn.server, turn.node.status());
@@ -224,9 +195,34 @@ pub fn collect_script_calls(
 }
 
 impl ServerContext {
-    /// Applies the memory limit and the settings that the node shares with its machine.
+    /// Reports the database of the Consul port in `INFO`, to the console and to the other members.
+    pub fn set_consul_database(&mut self, node: &Node, database: u8) {
+        log::info!("Consul's keys are in database {database}");
+        let NodeConfig { evict, database_limits, .. } = node.config();
+        let is_reserved =
+            node.store().consul_database.and_then(ConsulDatabase::reserved) == Some(database);
+        let policy = database_limits.get(database).map(|it| it.policy);
+        if policy.map_or(evict.evicts_any() && !is_reserved, |it| it.evicts_any()) {
+            log::warn!(
+                "eviction can delete the keys of Consul clients, such as Vault's data; set \
+                 --database-limits {database}=none"
+            );
+        }
+        self.discovery.own.consul_database = Some(database);
+        self.control.settings.consul_database = Some(database);
+        self.control.published_consul_database.get_or_init(|| database);
+    }
+
+    /// Applies the limits of the group, and the settings that the node shares with its machine.
     #[inline]
-    pub fn refresh_memory_limit(&mut self, now: Instant, node: &mut Node) {
+    pub fn refresh_settings(&mut self, now: Instant, node: &mut Node) {
+        if node.replicated().client_pause().is_none() {
+            self.control.delayed.clear();
+        }
+        for setting in self.take_group_limits(node) {
+            log::info!("CONFIG SET {setting}: in effect for all members of the group");
+            share_and_apply(self, node, setting);
+        }
         while let Some(update) = self.memory_pool.as_mut().and_then(|it| it.refresh(now, node)) {
             match update {
                 Update::Settings(all) => all.into_iter().for_each(|it| apply(self, node, it)),
@@ -246,11 +242,15 @@ fn configure(turn: &mut TurnContext<'_>, setting: Setting) {
         _ => "in effect until this node restarts",
     };
     let message = format!("CONFIG SET {setting}: {effect}");
-    if let Some(pool) = &mut turn.server.memory_pool {
+    share_and_apply(turn.server, turn.node, setting);
+    log::info!("{message}");
+}
+
+fn share_and_apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
+    if let Some(pool) = &mut server.memory_pool {
         pool.share(&setting);
     }
-    apply(turn.server, turn.node, setting);
-    log::info!("{message}");
+    apply(server, node, setting);
 }
 
 fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, PROTECTED_MODE, USERS_OUTDATED, uses_leases};
+use kvorum_commands::pause::counts_as_read;
 use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
@@ -189,6 +190,12 @@ impl ClientState {
         let response = match read {
             Read::Call(call) if options.is_node_command => {
                 self.answer_node_command(turn, options.command, *call)
+            }
+            _ if turn.pauses_reads() && counts_as_read(read) => {
+                match self.await_admission(turn, options.timeout) {
+                    Ok(()) => return Execution::Later,
+                    Err(refusal) => self.refused(turn, refusal),
+                }
             }
             Read::Call(call) if ExportCommand::is_named_by(*call) => {
                 match self.await_answered_writes(turn, options.timeout) {
@@ -633,6 +640,7 @@ impl ClientState {
     ) -> bool {
         let quorum = level.or(self.read_quorum);
         match slot {
+            _ if turn.pauses_reads() => false,
             Some(slot) => turn.node.admit_read_now(slot, quorum, self.last_write),
             None => self.has_used_data && turn.node.may_read_now(quorum, self.last_write),
         }
@@ -656,6 +664,14 @@ impl ClientState {
         self.write_quorum = write.or(self.write_quorum);
         self.read_quorum = read.or(self.read_quorum);
         Response::Ok
+    }
+}
+
+impl TurnContext<'_> {
+    /// Whether `CLIENT PAUSE ALL` is in effect.
+    #[inline(always)]
+    pub fn pauses_reads(&self) -> bool {
+        self.node.replicated().client_pause().is_some_and(|it| it.is_for_all)
     }
 }
 

@@ -297,7 +297,7 @@ pub fn stats_facts(
         channels: listeners(SubscriptionKind::Channel),
         patterns: listeners(SubscriptionKind::Pattern),
         shard_channels: listeners(SubscriptionKind::ShardChannel),
-        blocked_clients: (turn.waiters.len() + server.control.delayed(turn.now.monotonic)) as u64,
+        blocked_clients: (turn.waiters.len() + server.control.delayed(turn.node)) as u64,
         tracking_clients: turn.pubsub.trackers.len() as u64,
         tracked_keys: turn.pubsub.trackers.keys() as u64,
         tracked_items: turn.pubsub.trackers.items() as u64,

@@ -21,6 +21,7 @@ mod cursors;
 mod execute;
 pub mod facts;
 mod freshness;
+mod group_limits;
 mod lifecycle;
 mod lookahead;
 mod observation;

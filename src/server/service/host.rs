@@ -153,11 +153,17 @@ impl<'a> Host<'a> {
 
     /// Waits until this node has applied all writes that have completed by now.
     pub fn barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
+        if self.turn.pauses_reads() {
+            return Ok(ReadOutcome::Later);
+        }
         self.turn.node.etcd_barrier(self.turn.now, self.address(tag, true))
     }
 
     /// Like [`barrier`](Host::barrier), and also until the keys that have expired by now are gone.
     pub fn key_barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
+        if self.turn.pauses_reads() {
+            return Ok(ReadOutcome::Later);
+        }
         self.turn.node.key_barrier(self.turn.now, self.address(tag, true), self.turn.scratch)
     }
 
@@ -200,6 +206,17 @@ impl<'a> Host<'a> {
     /// See [`discovery::runs_consul_checks`].
     pub fn runs_consul_checks(&self) -> bool {
         discovery::runs_consul_checks(self.turn.directory())
+    }
+
+    /// See [`discovery::consul::find_database`]. Reports the result in `INFO` and to the other
+    /// members.
+    pub fn find_consul_database(&mut self, next_request: &mut Instant) -> Option<u8> {
+        let shared = self.turn.server.control.shared_consul_database;
+        let database = shared.or_else(|| {
+            discovery::consul::find_database(&mut self.turn.recorder().0, next_request)
+        })?;
+        self.turn.server.set_consul_database(self.turn.node, database);
+        Some(database)
     }
 
     /// Whether most other members with a Consul port have another `--consul-database`.

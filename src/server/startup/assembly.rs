@@ -130,6 +130,8 @@ impl Prepared {
         let console = console.flatten();
         server.users.published = console.as_ref().map(|console| console.users.clone());
         server.shards.published = console.as_ref().map(|console| console.map.clone());
+        server.control.published_consul_database =
+            console.as_ref().map(|console| console.consul_database.clone()).unwrap_or_default();
         server.discovery.own = advertised;
         server.discovery.own.password = server.users.own_password().map(|it| it.hash.to_string());
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
@@ -260,10 +262,9 @@ fn warn_of_tiny_memory(config: &Config) {
 
 /// Warns if eviction starts late, or can delete data that is unlikely to be a cache.
 fn warn_of_shared_eviction(settings: &Settings) {
-    let Settings { base: config, database_limits: limits, consul, .. } = settings;
+    let Settings { base: config, database_limits: limits, .. } = settings;
     let memcached = settings.memcached.as_ref();
     let evicts_all = settings.eviction_policy().evicts_any();
-    let own = limits.get(consul.database).map(|it| it.policy.evicts_any());
     let is_unbounded = limits.iter().any(|(_, it)| it.evicts() && it.bytes_max.is_none());
     if (is_unbounded || settings.eviction_policy() != Evict::None)
         && config.memory_bytes_max.is_none()
@@ -272,13 +273,6 @@ fn warn_of_shared_eviction(settings: &Settings) {
         log::warn!(
             "without --memory-max, keys are evicted only at the disk limit; set it, unless the \
              disk is the smaller resource"
-        );
-    }
-    if consul.listen.is_some() && own.unwrap_or(evicts_all) {
-        log::warn!(
-            "eviction can delete the keys of Consul clients, such as Vault's data; set \
-             --database-limits {}=none",
-            consul.database
         );
     }
     if let Some(it) = memcached.filter(|_| evicts_all && limits.is_empty()) {

@@ -15,12 +15,11 @@ use kvorum_config::ConsulSettings;
 /// Passes the settings of the open ports to `INFO` and to the other members.
 pub fn publish(settings: &ConsulSettings, server: &mut ServerContext) {
     let (own, has_api) = (&mut server.discovery.own, settings.listen.is_some());
-    own.consul_database = has_api.then_some(settings.database);
     own.datacenter =
         (has_api || settings.dns_listen.is_some()).then(|| settings.datacenter.clone());
     // The whole record has at most 1,024 bytes.
     own.check_networks = has_api.then(|| format!("{:.256}", settings.check_networks));
-    server.control.settings.consul_database = own.consul_database;
+    server.control.shared_consul_database = settings.is_shared.then_some(settings.database);
 }
 
 pub fn service(
@@ -31,7 +30,7 @@ pub fn service(
     let ConsulSettings { database, datacenter, check_networks, has_exact_timers, .. } =
         settings.clone();
     let local = listener.local_addr().map_err(ServeError::system("read the Consul port"))?;
-    log::info!("Consul API at {local}, with database {database}");
+    log::info!("Consul API at {local}");
     let address = own_address(&server.address, local.ip());
     Ok(Consul::new(Settings {
         database,

@@ -28,6 +28,7 @@ use crate::metadata::StateMetadata;
 use crate::outcome::{Applied, ApplyResult};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
+use crate::settings;
 use crate::shards::{Route, route};
 use crate::store::{HashSecret, Store, Tombstones, tier};
 
@@ -332,6 +333,12 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         Op::Raise { version, secret } => {
             let upgrades_locks =
                 !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
+            if !parts.metadata.rules().reserves_consul_database
+                && Rules::of(version).reserves_consul_database
+                && index > settings::FOUNDING_ENTRY
+            {
+                settings::share_consul_database(parts.store, index);
+            }
             parts.metadata.version = parts.metadata.version.max(version);
             parts.store.keeps_creation = true;
             if parts.metadata.rules().watch_detects_passing_keys {
@@ -352,6 +359,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
     parts.metadata.begin_history(parts.store.time());
+    settings::end_pause(parts.store);
     let since = parts.store.clock.previous_time();
     parts.writer(index).record_outage(since);
     Steps::of(&mut parts.writer(index)).lift_fence();

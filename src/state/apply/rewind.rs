@@ -11,6 +11,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::{Parts, remove};
 use crate::import::is_holding;
 use crate::leases::outages;
+use crate::settings::end_pause;
 use crate::store::leases::OUTAGES;
 use crate::store::registry::Lock;
 use crate::store::{Item, Store};
@@ -24,6 +25,8 @@ pub(super) fn rewind(parts: &mut Parts<'_>, index: LogIndex, time: LogTimeMs) {
     }
     let by = parts.store.time().0.saturating_sub(time.0);
     shift_durations(parts.store, index, |it| LogTimeMs(it.0.saturating_sub(by).max(1)));
+    // Its end is a time of the wrong clock.
+    end_pause(parts.store);
     parts.store.clock.rewind(time);
 }
 

@@ -666,6 +666,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn reload_settings(&mut self) {
         crate::database_limits::load_database_limits(self.store);
+        settings::load(self.store);
         self.store.reload_indexes();
         if let Some(notices) = settings::keyspace_events(self.store) {
             self.history.set_notices(notices);

@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use kvorum_collections::Kind;
 use kvorum_commands::DatabaseLimits;
 use kvorum_commands::keyspace::DataLimit;
+use kvorum_commands::{ClientPause, ConsulDatabase};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -144,6 +145,10 @@ pub struct Store {
     pub target_limits: DatabaseLimits,
     /// The size that those limits count. It is [`Size::Data`] if release 0.1.4 has set them.
     pub limited_size: Size,
+    /// The decoded item of the last `CLIENT PAUSE`, which may have ended.
+    pub pause: Option<ClientPause>,
+    /// The decoded record of the database of Consul's keys.
+    pub consul_database: Option<ConsulDatabase>,
     /// The slots, if the cluster is a group of a sharded store.
     pub slots: Slots,
     /// The changes during a move, at the leader of its source.
@@ -190,6 +195,8 @@ impl Store {
             fullness: Fullness::default(),
             target_limits: DatabaseLimits::default(),
             limited_size: Size::Memory,
+            pause: None,
+            consul_database: None,
             limits: DatabaseLimits::default(),
             slots: Slots::default(),
             tracking: Tracking::default(),

@@ -16,7 +16,7 @@ use kvorum_collections::ElementLimits;
 use kvorum_collections::Piece;
 use kvorum_collections::stream::Part;
 use kvorum_commands::changes::EXPORT_RECORD;
-use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, Record};
+use kvorum_commands::{ClientPause, GroupLimit, NOTIFY_KEYSPACE_EVENTS, Record};
 use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::settings::SWAP_PREFIX;
@@ -158,6 +158,7 @@ fn kept_items<'a>(
     let rules = Rules::of(version);
     let items = items(chunk).filter(move |item| rules.has_shards || record_in(item).is_none());
     let items = items.filter_map(move |item| match item.fields.database {
+        SETTINGS if !rules.replicates_pauses_and_limits && is_of_version_12(item.key) => None,
         SETTINGS if !rules.drops_indexed_documents && is_new_setting(item.key) => None,
         SETTINGS if !rules.follows_exports => former_setting(item),
         ETCD if !rules.counts_etcd_locks && kvorum_core::state::counts_repetitions(item.key) => {
@@ -172,6 +173,13 @@ fn kept_items<'a>(
             || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
                 && item.fields.lease.is_none()
     })
+}
+
+/// Whether cluster version 12 adds this item of [`SETTINGS`].
+fn is_of_version_12(key: &[u8]) -> bool {
+    key == ClientPause::KEY
+        || key.starts_with(GroupLimit::PREFIX.as_bytes())
+        || key == Record::ConsulDatabase.to_string().as_bytes()
 }
 
 /// Whether cluster version 11 adds this item of [`SETTINGS`].

@@ -10,6 +10,7 @@ use std::thread;
 use kvorum_core::state::State;
 use kvorum_core::state::consul::Registry;
 use kvorum_core::state::database_limits::load_database_limits;
+use kvorum_core::state::settings;
 use kvorum_core::state::store::tier::{self, Tier, Tiering};
 use kvorum_core::state::store::{BucketLoader, HashSecret, LinkedItem, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
@@ -120,6 +121,7 @@ pub fn load_with(
         corrupt(disk, &name, &last, fault)
     })?;
     load_database_limits(&mut state.store);
+    settings::load(&mut state.store);
     state.store.reload_indexes();
     if !state.store.load_record() {
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));

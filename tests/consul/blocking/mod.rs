@@ -73,7 +73,7 @@ fn a_query_ends_with_its_socket_although_another_request_follows() {
 
 #[test]
 fn a_long_response_is_shared_only_for_the_same_query_state_and_permissions() {
-    let (cluster, [member]) = monitored(&[]);
+    let (cluster, [member]) = monitored(&["--consul-database=0"]);
     let (api, mut admin) = (&member.api, Resp::connect(cluster.address(1)));
     ask(&mut admin, "MSET p/b v p/c v");
     ask(&mut admin, "ACL SETUSER app on nopass ~p/a* ~p/b* +@all");

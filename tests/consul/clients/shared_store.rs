@@ -18,7 +18,7 @@ const USERS: [(&str, &str); 4] = [
     ("cache", "--database=15"),
     ("etcd", "--database=2 --service=etcd"),
     ("jobs", "--database=1 --service=jobs"),
-    ("vault", "--database=0 --service=vault"),
+    ("vault", "--database=14 --service=vault"),
 ];
 
 const DESTRUCTIVE: [&str; 9] = [

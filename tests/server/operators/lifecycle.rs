@@ -100,3 +100,39 @@ fn paused_writers_count_as_blocked_and_scripts_without_writes_pass() {
     assert_eq!(writer.next(), ":1 ");
     assert_eq!(info(&mut admin, "blocked_clients"), "0");
 }
+
+#[test]
+fn a_setting_that_would_promise_a_missing_effect_is_refused() {
+    let server = Server::start(&["--evict=lru"]);
+    let client = &mut Resp::connect(server.address());
+    for (line, is_accepted) in [
+        ("CONFIG SET lua-time-limit 100", false),
+        ("CONFIG SET lua-time-limit 60000", true),
+        ("CONFIG SET client-query-buffer-limit 1mb", false),
+        ("CONFIG SET client-query-buffer-limit 2gb", true),
+        ("CONFIG SET maxmemory-clients 10%", false),
+        ("CONFIG SET maxmemory-clients 1gb", false),
+        ("CONFIG SET maxmemory-clients 0", true),
+        ("CONFIG SET notify-keyspace-events Em", false),
+        ("CLIENT NO-TOUCH ON", false),
+        ("CONFIG SET maxmemory-policy noeviction", true),
+        ("CLIENT NO-TOUCH ON", true),
+    ] {
+        assert_eq!(ask(client, line) == "+OK ", is_accepted, "{line}");
+    }
+}
+
+#[test]
+fn no_evict_spares_a_client_that_does_not_read() {
+    let server = Server::start(&["--client-output-max=1mb"]);
+    let [mut spared, mut other] = [(); 2].map(|()| Resp::connect(server.address()));
+    ask(&mut spared, "SETRANGE large 30000000 x");
+    ask(&mut spared, "SETRANGE small 20000000 x");
+    assert_eq!(ask(&mut spared, "CLIENT NO-EVICT ON"), "+OK ");
+    let id = ask(&mut other, "CLIENT ID").replace(':', "id=");
+    spared.send(&["GETRANGE", "large", "1", "-1"]);
+    other.send(&["GETRANGE", "small", "1", "-1"]);
+    let admin = &mut Resp::connect(server.address());
+    until("the other is closed", || (!ask(admin, "CLIENT LIST").contains(&id)).then_some(()));
+    assert!(spared.next().starts_with("$30000000 "));
+}

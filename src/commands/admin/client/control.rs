@@ -1,4 +1,4 @@
-//! `CLIENT` subcommands that kill, unblock or pause connections, or control replies.
+//! `CLIENT` subcommands that kill, unblock or protect connections, or control replies.
 
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -16,7 +16,7 @@ use crate::spec::{
 use crate::stats::facts::ClientFacts;
 use crate::words::{integer, is};
 
-const ADMIN: About = About {
+pub(crate) const ADMIN: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous", "@connection"],
     ..CLIENT
@@ -69,27 +69,17 @@ pub(crate) const UNBLOCK: CommandSpec = row("client|unblock", -3, Handler::Barri
     ])
     .cluster_version(COLLECTIONS);
 
-pub(crate) const PAUSE: CommandSpec = row("client|pause", -3, Handler::Barrier(pause), ADMIN)
-    .summary("Suspends all commands, or the writes, of RESP connections.")
-    .since("3.0.0")
-    .arguments(&[
-        argument("timeout", Kind::Integer),
-        optional(argument("mode", Kind::OneOf(&[word("write", "WRITE"), word("all", "ALL")]))),
-    ]);
+pub(crate) const NO_EVICT: CommandSpec =
+    row("client|no-evict", 3, Handler::Report(no_evict, switch), ADMIN)
+        .summary("Exempts the connection from being closed for its unread replies.")
+        .since("7.0.0")
+        .arguments(SWITCH);
 
-pub(crate) const UNPAUSE: CommandSpec = row("client|unpause", 2, Handler::Barrier(unpause), ADMIN)
-    .summary("Resumes the connections that CLIENT PAUSE suspended.")
-    .since("6.2.0");
-
-pub(crate) const NO_EVICT: CommandSpec = row("client|no-evict", 3, Handler::Answer(switch), ADMIN)
-    .summary("Does nothing: only clients that do not read their replies are evicted.")
-    .since("7.0.0")
-    .arguments(SWITCH);
-
-pub(crate) const NO_TOUCH: CommandSpec = row("client|no-touch", 3, Handler::Answer(switch), CLIENT)
-    .summary("Does nothing: every read counts for LRU and LFU eviction.")
-    .since("7.2.0")
-    .arguments(SWITCH);
+pub(crate) const NO_TOUCH: CommandSpec =
+    row("client|no-touch", 3, Handler::Report(no_touch, switch), CLIENT)
+        .summary("Fails with LRU or LFU eviction, which counts every read.")
+        .since("7.2.0")
+        .arguments(SWITCH);
 
 pub(crate) const REPLY: CommandSpec = row("client|reply", 3, Handler::Session(reply, None), CLIENT)
     .summary("Chooses whether the connection gets replies.")
@@ -153,27 +143,22 @@ fn unblock(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     Ok(())
 }
 
-/// `CLIENT PAUSE milliseconds [WRITE|ALL]`.
-fn pause(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    let writes_only = match args.len() {
-        3 => false,
-        4 if is(args.get(3), "ALL") => false,
-        4 if is(args.get(3), "WRITE") => true,
-        4 => return Err(CommandError::Words("ERR CLIENT PAUSE mode must be WRITE or ALL")),
-        _ => return Err(CommandError::Syntax),
-    };
-    let timeout = integer(args.get(2)).map_err(|_| CommandError::Timeout)?;
-    let for_ms =
-        u64::try_from(timeout).map_err(|_| CommandError::Words("ERR timeout is negative"))?;
-    context.after = After::Effect(ServerEffect::Pause { for_ms, writes_only });
-    context.reply.simple("OK");
+fn no_evict(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    switch(args, &mut context.reply)?;
+    context.after = After::Effect(ServerEffect::Protect(is(args.get(2), "ON")));
     Ok(())
 }
 
-fn unpause(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    context.after = After::Effect(ServerEffect::Unpause);
-    context.reply.simple("OK");
-    Ok(())
+fn no_touch(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
+    let counts_reads = |policy: &str| policy.ends_with("lru") || policy.ends_with("lfu");
+    let own = context.facts.database_limits.iter().map(|(_, limit)| limit.policy.word());
+    if is(args.get(2), "ON") && own.chain([context.facts.server.memory_policy]).any(counts_reads) {
+        return Err(CommandError::Words(
+            "ERR CLIENT NO-TOUCH is not supported with LRU or LFU eviction, which counts every \
+             read; use `kvorum export` to read keys without using them",
+        ));
+    }
+    switch(args, &mut context.reply)
 }
 
 fn switch(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {

@@ -9,10 +9,11 @@ use std::fmt::Write;
 use kvorum_protocol::cluster_version::RELEASE_0_1_5;
 use kvorum_protocol::resp::Arguments;
 
-use super::client::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNBLOCK, UNPAUSE};
+use super::client::control::{KILL, NO_EVICT, NO_TOUCH, REPLY, UNBLOCK};
 use super::client::filter::{Client, FILTERS, Filter};
 use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
 use super::connection::{CONNECTION, connection_name};
+use super::pause::{PAUSE, UNPAUSE};
 use crate::command_error::{Checked, CommandError};
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::TrackingMode;

@@ -1,7 +1,9 @@
 //! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, RELEASE_0_1_3, Rules, STREAMS};
+use kvorum_protocol::cluster_version::{
+    COLLECTIONS, HARDENED, RELEASE_0_1_3, RELEASE_0_1_6, Rules, STREAMS,
+};
 
 use crate::spec::CommandSpec;
 use crate::spec::flag::Flag;
@@ -33,7 +35,8 @@ impl CommandSpec {
             "module|list" if !Rules::of(cluster_version).has_modules => {
                 "Returns an empty list of modules."
             }
-            _ if Rules::of(cluster_version).includes(RELEASE_0_1_3) => self.summary,
+            _ if Rules::of(cluster_version).includes(RELEASE_0_1_6) => self.summary,
+            _ if Rules::of(cluster_version).includes(RELEASE_0_1_3) => self.summary_in_version_11(),
             _ if Rules::of(cluster_version).includes(STREAMS) => self.summary_in_version_8(),
             _ if Rules::of(cluster_version).includes(COLLECTIONS) => self.summary_in_version_5(),
             _ if Rules::of(cluster_version).includes(HARDENED) => self.summary_in_version_4(),
@@ -61,7 +64,11 @@ impl CommandSpec {
     }
 
     fn summary_in_version_8(&self) -> &'static str {
-        self.summary_in(include_str!("summaries_8.txt")).unwrap_or(self.summary)
+        self.summary_in(include_str!("summaries_8.txt")).unwrap_or(self.summary_in_version_11())
+    }
+
+    fn summary_in_version_11(&self) -> &'static str {
+        self.summary_in(include_str!("summaries_11.txt")).unwrap_or(self.summary)
     }
 
     /// Each line has the name and the former summary of a command whose summary has changed.

@@ -66,18 +66,25 @@ fn bytes_in(command: &Command<'_>, database: u8) -> u64 {
 
 impl Gauges<'_> {
     /// Returns the databases that `--evict` applies to, as one bit for each store index. It spares
-    /// those in this node's own list, even before that takes effect.
+    /// those in this node's own list, even before that takes effect, and that of Consul's keys.
     pub(crate) fn unlisted_databases(self) -> u32 {
         let ReplicatedState { state, config, .. } = self.0;
         let listed = state.store.limits.iter().chain(config.database_limits.iter());
-        listed.fold((1 << DATABASES) - 1, |all, it| all & !(1 << state.metadata.db_index(it.0)))
+        let spared = listed.map(|it| it.0).chain(self.consul_database());
+        spared.fold((1 << DATABASES) - 1, |all, it| all & !(1 << state.metadata.db_index(it)))
+    }
+
+    fn consul_database(self) -> Option<u8> {
+        self.0.state.store.consul_database?.reserved()
     }
 
     /// Returns the size and the settings of a database.
     #[must_use]
     pub fn database(self, number: u8) -> DatabaseUse {
         let ReplicatedState { state, config, .. } = self.0;
-        let default = DatabaseLimit { bytes_max: None, policy: config.evict };
+        let policy =
+            if self.consul_database() == Some(number) { Evict::None } else { config.evict };
+        let default = DatabaseLimit { bytes_max: None, policy };
         let limit = state.store.target_limits.get(number).unwrap_or(default);
         let evicted = state.store.usage.evicted[usize::from(state.metadata.db_index(number))];
         DatabaseUse { number, bytes: self.database_bytes(number), limit, evicted }

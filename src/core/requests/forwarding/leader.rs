@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use kvorum_commands::pause::ends_pause;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
@@ -10,6 +11,7 @@ use kvorum_protocol::limits::{FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
+use crate::delays::Delay;
 use crate::raft::RaftRole;
 use crate::refusal::{NotAdmitted, Refusal, Verdict};
 use crate::replicated::ReplicatedState;
@@ -67,11 +69,33 @@ struct Origin {
     last_index: LogIndex,
     /// The code of its latest refusal.
     refusal: u8,
+    /// The number of its writes that are processed, or known to wait for a `CLIENT PAUSE`.
+    paused: u64,
 }
 
 impl Origin {
     fn received(&self) -> u64 {
         self.processed + self.queue.len() as u64
+    }
+
+    /// Decides on the first write in the queue during a `CLIENT PAUSE`.
+    ///
+    /// The writes of an origin keep their order, so one that waits would block a later command that
+    /// the pause permits. It is refused then, or passes if that command is `CLIENT UNPAUSE`.
+    #[cold]
+    fn check_pause(&mut self, replicated: &ReplicatedState, admission: &Admission) -> Verdict<()> {
+        self.paused = self.paused.max(self.processed);
+        let examined = usize::try_from(self.paused - self.processed).expect("they are queued");
+        for bytes in self.queue.range(examined..) {
+            let command = Principal::split(bytes).and_then(|(_, it)| Command::decode(it).ok());
+            match command.filter(|it| !admission.pauses(replicated, it)) {
+                None => self.paused += 1,
+                Some(it) if self.paused == self.processed || ends_pause(&it.op) => return Ok(()),
+                Some(_) if admission.awaits_pause_change(replicated) => break,
+                Some(_) => return Err(Refusal::Busy.into()),
+            }
+        }
+        Err(Delay::ClientPause.into())
     }
 }
 
@@ -101,9 +125,15 @@ impl Origins {
         in_turn.rotate_left(first);
         for (&id, origin) in in_turn {
             let last_change = admission.last_user_change();
-            while let Some(bytes) = origin.queue.front() {
+            while !origin.queue.is_empty() {
                 let name = SessionSequence { session: id, sequence: origin.processed };
-                match append_forwarded(replicated, shards, admission, now, name, bytes) {
+                let is_paused = admission.may_pause(replicated);
+                let verdict =
+                    if is_paused { origin.check_pause(replicated, admission) } else { Ok(()) };
+                let bytes = &origin.queue[0];
+                match verdict.and_then(|()| {
+                    append_forwarded(replicated, shards, admission, now, name, bytes)
+                }) {
                     Ok(index) => origin.last_index = index,
                     Err(NotAdmitted::Delayed(delay)) => {
                         replicated.delay(delay);
@@ -193,6 +223,7 @@ impl Requests {
             queue: VecDeque::new(),
             last_index: LogIndex(0),
             refusal: 0,
+            paused: 0,
         });
         let received = origin.received();
         if commands.is_empty() {

@@ -125,6 +125,9 @@ impl Forwarding {
         if self.deadline() > now {
             return;
         }
+        if replicated.client_pause().is_some() && replicated.raft.leader().is_some() {
+            self.writes.postpone(now.after(replicated.config.quorum_timeout));
+        }
         let report = replicated.raft.leader().map(|leader| replicated.report_of(leader).capacity);
         let delay = report.and_then(|it| it.delay());
         let unknown = delay.map_or(Refusal::QuorumTimeout, Refusal::DelayedAtLeader);

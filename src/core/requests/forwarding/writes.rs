@@ -204,6 +204,11 @@ impl Writes {
         write
     }
 
+    /// Keeps all writes from timing out before `time`.
+    pub(super) fn postpone(&mut self, time: Instant) {
+        self.queue.iter_mut().for_each(|write| write.deadline = write.deadline.max(time));
+    }
+
     /// Fails the writes whose deadline is not after `time`, and returns the earliest other one. A
     /// write that is sent gets `unknown`, and stays until its outcome is known.
     pub(super) fn fail_until(

@@ -224,7 +224,8 @@ impl Connection {
         {
             return Ok(step);
         }
-        let Current { route, request, access: Some(access), exchange, stamp, users, .. } = current
+        let Current { route, request, access: Some(access), exchange, stamp, users, began, .. } =
+            current
         else {
             return Ok(Step::Wait(Pause::Password, Instant::NEVER));
         };
@@ -233,6 +234,10 @@ impl Connection {
             Some(exchange) => exchange,
             None => {
                 if route.uses_keys() {
+                    let deadline = began.after(scope.host.node().config().quorum_timeout);
+                    if !scope.shared.has_database && scope.host.now() < deadline {
+                        return Ok(Step::Wait(Pause::Replies, deadline));
+                    }
                     scope.check_database()?;
                 }
                 let action = route.plan(&scope.context())?;

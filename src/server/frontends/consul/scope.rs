@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The state that all connections share.
 pub struct Shared {
     pub settings: Settings,
+    /// Whether the database in `settings` is known.
+    pub has_database: bool,
     pub queue: Queue,
     pub waits: Waits,
     pub cache: Cache,
@@ -79,6 +81,16 @@ impl Scope<'_, '_, '_> {
     /// Requires the database that most Consul ports serve. In two databases, a lock would have two
     /// holders.
     pub fn check_database(&self) -> Result<(), Response> {
+        if !self.shared.has_database {
+            let cause = match self.host.node().leader() {
+                Some(_) => {
+                    "no database is reserved for Consul's keys yet; try again, or set \
+                            --consul-database if none from 1 to 14 is unused"
+                }
+                None => "No cluster leader",
+            };
+            return Err(Response::text(500, cause));
+        }
         if self.host.has_other_consul_database() {
             let own = self.shared.settings.database;
             let cause = format!(

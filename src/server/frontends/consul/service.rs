@@ -36,6 +36,8 @@ pub struct Consul {
     output_max: usize,
     had_leader: bool,
     is_searching: bool,
+    /// The earliest time at which the node asks again for a database.
+    next_database_request: Instant,
 }
 
 impl Consul {
@@ -53,6 +55,7 @@ impl Consul {
                 blocked: 0,
                 responses: BTreeMap::new(),
                 logged_statuses: BTreeSet::new(),
+                has_database: false,
                 is_draining: false,
                 is_evacuating: false,
             },
@@ -64,6 +67,18 @@ impl Consul {
             output_max: 0,
             had_leader: false,
             is_searching: false,
+            next_database_request: Instant::default(),
+        }
+    }
+
+    fn find_database(&mut self, host: &mut Host<'_>) {
+        if !self.shared.has_database
+            && let Some(database) = host.find_consul_database(&mut self.next_database_request)
+        {
+            self.shared.has_database = true;
+            self.shared.settings.database = database;
+            self.shared.waits.database = database;
+            self.wake_all();
         }
     }
 
@@ -168,6 +183,7 @@ impl Service for Consul {
     }
 
     fn advance(&mut self, host: &mut Host<'_>) {
+        self.find_database(host);
         let (now, has_leader) = (host.now(), host.node().raft().receives_changes());
         self.shared.is_evacuating = host.node().raft().health().is_evacuating();
         self.checks.advance(host, &mut self.shared);

@@ -30,6 +30,9 @@ const NOT_CAUGHT_UP: &str =
 const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
     request on; send it to the leader\r\n";
 
+const LIMIT_IN_TRANSACTION: &[u8] = b"-ERR a limit of several nodes needs a log entry of its own; \
+    send CONFIG SET outside the transaction\r\n";
+
 /// Returns the error of an `AUTH` or a `HELLO` whose cause is not its password.
 fn login_error(
     client: &ClientState,
@@ -106,7 +109,7 @@ impl RespFrontend {
             return Ok(());
         }
         let (login, start) = (login.map(|login| login == Login::Done), out.len());
-        let done = self.execute_here(client, turn, args, login, out);
+        let done = self.execute_here(client, turn, args, (login, false), out);
         self.errors.note_reply(self.state.command(), &out[start..]);
         // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
         let is_push = confirms_subscriptions(args) && !out[start..].starts_with(b"-");
@@ -125,7 +128,8 @@ impl RespFrontend {
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
         let start = out.len();
-        let done = self.execute_here(client, turn, Args::new().load(command.call()), None, out);
+        let done =
+            self.execute_here(client, turn, Args::new().load(command.call()), (None, true), out);
         self.errors.note_reply(CommandNumber::of_call(command.call()), &out[start..]);
         done
     }
@@ -136,9 +140,10 @@ impl RespFrontend {
         client: &mut ClientState,
         turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
-        login: Option<bool>,
+        (login, is_queued): (Option<bool>, bool),
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
+        turn.server.refresh_settings(turn.now.monotonic, turn.node);
         // The command may report or reset the statistics of those before it.
         self.errors.report(&mut turn.server.observers.commands);
         self.report_large_replies(&mut Vec::new(), &mut turn.server.control.slow_log);
@@ -158,12 +163,19 @@ impl RespFrontend {
         if role_of(args.get(0)) == Role::Reset {
             let users = &turn.server.users;
             client.access = users.protect(users.anonymous_access(), client.peer.ip());
+            client.is_protected = false;
             kvorum_crash::set_user(client.id, client.user());
         }
         match after {
             After::Continue => Ok(()),
-            After::Effect(ServerEffect::Configure(settings)) if needs_entry(&settings, turn) => {
+            After::Effect(ServerEffect::Configure(settings))
+                if settings.iter().any(|it| needs_entry(it, turn)) =>
+            {
                 out.truncate(start);
+                if is_queued {
+                    out.extend_from_slice(LIMIT_IN_TRANSACTION);
+                    return Ok(());
+                }
                 self.replicate_settings(client, turn, settings, out)
             }
             After::Effect(effect) => apply_effect(client, mode, turn, effect),
@@ -278,17 +290,20 @@ impl RespFrontend {
         settings: Vec<Setting>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let (replicated, own): (Vec<_>, _) = settings.into_iter().partition(Setting::is_replicated);
+        let (replicated, own): (Vec<_>, _) =
+            settings.into_iter().partition(|it| needs_entry(it, turn));
         let (version, tag, mut scratch) =
             (self.reply_version(), self.replies.next_tag(), Vec::new());
-        let write =
-            Request::Write(Command::new(Op::Call(replicate_call(&replicated, &mut scratch))));
+        let call = replicate_call(&replicated, turn.server.limit_flags(), &mut scratch);
+        let write = Request::Write(Command::new(Op::Call(call)));
         let options = RequestOptions { is_authorized: true, ..RequestOptions::default() };
         let outcome = client.execute(turn, tag, &write, &options, |refusal, _| {
             version.inspect(|version| encode(out, *version, Shape::Written, refusal));
         });
         self.replies.settle_command(outcome, (version, Shape::Written), self.state.command())?;
         if outcome == Execution::Waiting {
+            // The next commands must meet the new limits.
+            client.pause_until_answered();
             apply_effect(client, self.state.mode(), turn, ServerEffect::Configure(own))
         } else {
             Ok(())
@@ -305,13 +320,14 @@ fn confirms_subscriptions(args: Arguments<'_>) -> bool {
     args.get(0).last_chunk().is_some_and(|end: &[u8; 9]| end.eq_ignore_ascii_case(b"subscribe"))
 }
 
-/// Whether a `CONFIG SET` goes through the log. While a member runs an older release,
+/// Whether a setting goes through the log. While a member runs an older release,
 /// `notify-keyspace-events` remains a setting of each node.
-fn needs_entry(settings: &[Setting], turn: &TurnContext<'_>) -> bool {
-    settings.iter().any(|setting| match setting {
+fn needs_entry(setting: &Setting, turn: &TurnContext<'_>) -> bool {
+    match setting {
         Setting::Notices(_) => {
             turn.node.replicated().versions().supports(cluster_version::HARDENED)
         }
-        other => other.is_replicated(),
-    })
+        _ if setting.is_limit() => !turn.node.raft().membership().is_alone(),
+        _ => setting.is_replicated(),
+    }
 }

@@ -18,9 +18,10 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 
 use kvorum_commands::acl::{Refusal, is_sentinel_query};
+use kvorum_commands::pause::counts_as_write;
 use kvorum_commands::{
     Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
-    code_of_refusal, counts_as_write, dispatch, role_of,
+    code_of_refusal, dispatch, role_of,
 };
 use kvorum_core::search::Dialect;
 use kvorum_protocol::resp::{
@@ -416,9 +417,13 @@ impl RespFrontend {
         if self.exec.is_some() {
             return self.finish_exec(client, turn, args, out);
         }
-        let is_paused = turn.server.control.is_paused(turn.now.monotonic);
-        if is_paused && turn.server.control.pauses_all() && role_of(args.get(0)) != Role::Client {
-            return Err(turn.server.control.delay(client.id));
+        let pause = turn.node.replicated().client_pause();
+        // An operator must be able to authenticate and to end the pause.
+        if pause.is_some_and(|it| it.is_for_all)
+            && role_of(args.get(0)) != Role::Client
+            && ![&b"AUTH"[..], b"HELLO"].iter().any(|it| args.get(0).eq_ignore_ascii_case(it))
+        {
+            return Err(turn.server.control.delay(client));
         }
         let is_denied =
             matches!(client.refusal_of(args, self.state.next_database()), Some(Refusal::Denied(_)));
@@ -439,7 +444,9 @@ impl RespFrontend {
             }
         }
         let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
-        let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
+        let is_rejected = is_routed && self.reject_by_mode(client, turn, args, &mut reply)
+            || refusal.is_none() && self.reject_consul_database(turn, args, &mut reply);
+        let action = match is_rejected {
             true => Action::Reply,
             false => dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply),
         };
@@ -454,9 +461,9 @@ impl RespFrontend {
         }
         let done = match action {
             Action::Request { request, .. }
-                if is_paused && counts_as_write(&request, &turn.node.state().view(0)) =>
+                if pause.is_some() && counts_as_write(&request, &turn.node.state().view(0)) =>
             {
-                Err(turn.server.control.delay(client.id))
+                Err(turn.server.control.delay(client))
             }
             Action::Request { request, shape: shape @ (Shape::Exec | Shape::Watch) } => {
                 self.transaction(client, turn, args, &request, shape, out)

@@ -1,7 +1,9 @@
 //! The behaviour of cluster ports and Sentinel ports that differs from that of the client port.
 
-use kvorum_commands::{Destination, Mode, PlainCommand, reject_by_mode};
-use kvorum_protocol::resp::{Arguments, Shape};
+use kvorum_commands::{
+    CommandNumber, ConsulDatabase, Destination, Mode, PlainCommand, reject_by_mode,
+};
+use kvorum_protocol::resp::{Arguments, Shape, parse_integer};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_replica::slots::{Place, place};
 
@@ -29,6 +31,33 @@ impl RespFrontend {
     ) -> Option<u16> {
         let is_served = turn.node.leads() || command.reads() && self.state.is_read_only();
         command.slot(args).filter(|slot| is_served && place(turn.node, *slot) == Place::Here)
+    }
+
+    /// Returns true, and appends the error to `reply`, if a command selects the database that is
+    /// reserved for Consul's keys.
+    #[inline]
+    pub(super) fn reject_consul_database(
+        &mut self,
+        turn: &TurnContext<'_>,
+        args: Arguments<'_>,
+        reply: &mut Vec<u8>,
+    ) -> bool {
+        let reserved = turn.node.store().consul_database.and_then(ConsulDatabase::reserved);
+        let Some(number) = reserved else { return false };
+        let is_rejected = args.len() == 2
+            && args.get(0).eq_ignore_ascii_case(b"SELECT")
+            && parse_integer(args.get(1)) == Some(number.into())
+            && turn.server.control.shared_consul_database != reserved;
+        if is_rejected {
+            let error = format!(
+                "-ERR database {number} is reserved for Consul's keys; use another, or start the \
+                 nodes with --consul-database {number}\r\n"
+            );
+            self.state.begin_command(CommandNumber::of("select"));
+            self.state.note_discarded(args.get(0));
+            reply.extend_from_slice(error.as_bytes());
+        }
+        is_rejected
     }
 
     /// Returns true, and appends the error to `reply`, if the port does not serve the command here.

@@ -28,7 +28,7 @@ impl RespFrontend {
         out: &mut Replies<'_>,
     ) -> Option<Result<(), Pause>> {
         if self.exec.is_some()
-            || turn.server.control.is_paused(turn.now.monotonic)
+            || turn.node.replicated().client_pause().is_some()
             || !self.state.is_plain()
             || client.refusal_of(args, self.state.database()).is_some()
         {

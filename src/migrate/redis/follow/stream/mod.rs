@@ -277,7 +277,12 @@ impl<'a, 'c> Applier<'a, 'c> {
         if slots.is_all() && databases.contains(&0) {
             self.indexes = Indexes::default();
         }
-        databases.into_iter().try_for_each(|database| self.push(database, &words))?;
+        if slots.is_all() && databases == (0..DATABASES) {
+            // Unlike `FLUSHDB`, it skips a database that is reserved for Consul.
+            self.push(0, &[b"FLUSHALL"])?;
+        } else {
+            databases.into_iter().try_for_each(|database| self.push(database, &words))?;
+        }
         // Some releases of Redis drop their indexes with a flush of any database.
         if self.indexes.is_empty() { Ok(()) } else { self.copy_indexes(None) }
     }

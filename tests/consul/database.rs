@@ -1,0 +1,88 @@
+//! The database of Consul's keys: reserved in a new store, and shared in an older one.
+
+use crate::harness::{Api, cluster, node};
+use crate::support::cluster::Cluster;
+use crate::support::ports::free_address;
+use crate::support::process::succeeds;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::kvorum;
+use crate::support::until;
+
+fn value(api: &Api, key: &str) -> String {
+    api.get(&format!("kv/{key}?raw")).body
+}
+
+#[test]
+fn flushes_of_one_protocol_spare_the_keys_of_the_other() {
+    let (cluster, [one, two, three]) = cluster(&[]);
+    let mut redis = Resp::connect(cluster.address(2));
+    assert_eq!(one.put("kv/vault", "sealed"), true);
+    for line in ["FLUSHDB", "FLUSHALL", "EVAL return(redis.call('FLUSHALL')) 0", "SET session 7"] {
+        assert_eq!(ask(&mut redis, line), "+OK", "{line}");
+    }
+    let in_script = "EVAL redis.call('SELECT',14)redis.call('FLUSHDB') 0";
+    for line in ["SELECT 14", "SWAPDB 0 14", in_script] {
+        assert!(ask(&mut redis, line).contains("reserved for Consul"), "{line}");
+    }
+    assert_eq!([&one, &two, &three].map(|api| value(api, "vault")), ["sealed"; 3]);
+    assert_eq!(three.call("DELETE", "kv/?recurse", "").status, 200);
+    assert_eq!((ask(&mut redis, "GET session"), two.get("kv/vault").status), ("$1 7".into(), 404));
+}
+
+#[test]
+fn eviction_spares_them() {
+    let (server, api) = node(&["--memory-max=4mb", "--evict=lru", "--fsync=never"]);
+    assert_eq!(api.put("kv/vault", "s".repeat(10_000)), true);
+    let lines = Vec::from_iter((0..400).map(|key| format!("SETRANGE {key} 100000 x")));
+    let mut redis = Resp::connect(server.address());
+    redis.pipeline(&Vec::from_iter(lines.iter().map(String::as_str)));
+    assert_eq!((ask(&mut redis, "EXISTS 0"), value(&api, "vault").len()), (":0".into(), 10_000));
+}
+
+#[test]
+fn a_later_port_takes_an_unused_database() {
+    let (mut cluster, api) = (Cluster::start(1), Api::at(&free_address()));
+    Resp::connect(cluster.address(1)).pipeline(&["SET k v", "SELECT 14", "SET k v"]);
+    cluster.terminate(1);
+    cluster.start_node_with(1, &["--consul-listen", &api.address, "--database-limits=13=lru"]);
+    assert_eq!(api.get("kv/k").status, 404);
+    assert!(ask(&mut Resp::connect(cluster.address(1)), "INFO").contains("consul_database:12"));
+}
+
+#[test]
+fn an_older_store_keeps_database_0_through_an_upgrade_and_a_restore() {
+    let (mut cluster, apis) =
+        (Cluster::prepare(3, 0, &[]), [(); 3].map(|()| Api::at(&free_address())));
+    let listen = |id: usize| format!("--consul-listen={}", apis[id - 1].address);
+    (1..=3).for_each(|id| cluster.start_node_with(id, &[&listen(id), "--hold-cluster-version=11"]));
+    assert_eq!(apis[0].put("kv/vault", "sealed"), true);
+    let directory = tempfile::tempdir().unwrap();
+    let backups = ["11", "12"].map(|name| directory.path().join(name));
+    succeeds(kvorum().args(["backup", "--servers", &cluster.servers()]).arg(&backups[0]));
+    for id in 1..=3 {
+        cluster.terminate(id);
+        cluster.start_node_with(id, &[&listen(id)]);
+        cluster.leader();
+        assert_eq!(value(&apis[id - 1], "vault"), "sealed");
+    }
+    let mut redis = Resp::connect(cluster.address(1));
+    until("version 12 is in effect", || (ask(&mut redis, "CLIENT UNPAUSE") == "+OK").then_some(()));
+    assert_eq!(ask(&mut redis, "GET vault"), "$6 sealed");
+    succeeds(kvorum().args(["backup", "--servers", &cluster.servers()]).arg(&backups[1]));
+    for backup in &backups {
+        let (mut restored, api) = (Cluster::prepare(1, 0, &[]), Api::at(&free_address()));
+        restored.restore(kvorum(), backup, &[]);
+        restored.terminate(1);
+        restored.start_node_with(1, &["--consul-listen", &api.address]);
+        assert_eq!(value(&api, "vault"), "sealed");
+    }
+}
+
+#[test]
+fn a_pause_holds_the_writes_of_consul_clients() {
+    let (server, api) = node(&["--quorum-timeout-ms=500"]);
+    let mut redis = Resp::connect(server.address());
+    assert_eq!(ask(&mut redis, "CLIENT PAUSE 3600000 WRITE"), "+OK");
+    assert!(api.call("PUT", "kv/k", "v").body.contains("client_pause"));
+    assert_eq!(api.get("kv/k").status, 404);
+}
