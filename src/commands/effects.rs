@@ -57,8 +57,6 @@ pub enum ServerEffect {
         /// Whether its command fails. Otherwise it times out.
         with_error: bool,
     },
-    /// Whether `--client-output-max` spares the connection (`CLIENT NO-EVICT`).
-    Protect(bool),
     /// Apply these validated settings.
     Configure(Vec<Setting>),
     /// Reset the counters of `INFO stats`.

@@ -31,7 +31,7 @@ pub struct Options {
 /// A protocol whose port serves the strings of one database.
 pub(crate) struct Port {
     pub(crate) name: &'static str,
-    pub(crate) database_default: Option<u8>,
+    pub(crate) database_default: u8,
 }
 
 impl Port {
@@ -72,15 +72,10 @@ impl Port {
             (Some(database), _) if all.is_empty() || all.contains(&database) => Ok(database),
             (None, Some(&database)) if all.len() == 1 => Ok(database),
             (None, None) => {
-                let database = self.database_default.ok_or_else(|| {
-                    Error::fatal(format!(
-                        "no member reports a {name} port to this user in INFO; start the nodes \
-                         with --{setting}-listen, or set --{setting}-database"
-                    ))
-                })?;
+                let database = self.database_default;
                 notify(&format!(
                     "no member reports a {name} port to this user in INFO; using database \
-                     {database}, the default of --{setting}-database"
+                     {database}, so the nodes need --{setting}-database {database}"
                 ));
                 Ok(database)
             }

@@ -79,7 +79,7 @@ pub(crate) struct ImportFlags {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) memcached_database: Option<u8>,
-    /// Database for Consul's keys [default: that of kvorum's Consul port]
+    /// Database for Consul's keys [default: that of kvorum's Consul port, or 0]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) consul_database: Option<u8>,

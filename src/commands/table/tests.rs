@@ -118,8 +118,8 @@ fn a_row_is_unknown_before_its_cluster_version() {
         let mut bytes = Vec::new();
         Call::encode(0, words.iter().copied(), &mut bytes);
         let needed = cluster_version_of(&Op::Call(Call::written(&bytes)));
-        // Earlier releases have these commands, but execute them without an entry.
-        let was_local = matches!(row.name, "client|pause" | "client|unpause");
+        // Earlier releases have this command, but execute it without an entry.
+        let was_local = row.name == "client|unpause";
         let since = row.about.cluster_version;
         assert_eq!(needed, if was_local { 12 } else { since }, "{}", row.name);
         for version in COMMANDS..=NEWEST {

@@ -340,7 +340,8 @@ fn log_time_returns_to_corrected_clocks() {
         world.call(&format!("SET session v PXAT {}", START_MS + 3_600_000));
         assert!(world.has("session") && !world.has("expired") && !world.has("unremoved"));
         assert!(world.nodes[0].store().leases.has_any(), "a lease keeps its remaining time");
-        world.pass(4000);
+        // It has not aged during the pause.
+        world.pass(5000);
         assert!(!world.nodes[0].store().leases.has_any());
     }
 }

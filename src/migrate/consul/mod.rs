@@ -20,7 +20,7 @@ use keys::Keys;
 use kvorum_formats::Input;
 use source::Source;
 
-const PORT: Port = Port { name: "Consul", database_default: None };
+const PORT: Port = Port { name: "Consul", database_default: 0 };
 
 /// The data to copy.
 pub enum Origin<'a> {

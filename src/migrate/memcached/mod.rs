@@ -23,7 +23,7 @@ use source::{Fetched, Listed, Source};
 const PAGE_ITEMS: usize = 128;
 const PAGE_BYTES: usize = 1 << 20;
 
-const PORT: Port = Port { name: "Memcached", database_default: Some(DATABASES - 1) };
+const PORT: Port = Port { name: "Memcached", database_default: DATABASES - 1 };
 
 /// The result of a copy. Each listed item is in one of the counts.
 #[derive(Clone, Copy, Debug, Default)]

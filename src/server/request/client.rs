@@ -50,8 +50,6 @@ pub struct ClientState {
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
     pub admission_deadline: Option<Instant>,
-    /// Whether it has sent `CLIENT NO-EVICT ON`.
-    pub is_protected: bool,
     /// The announced entry for which its next request waits.
     pub(super) awaited_announcement: Option<LogIndex>,
     /// The write quorum (W), if the client has set one.
@@ -105,7 +103,6 @@ impl ClientState {
             awaits_deletion: false,
             refusal: None,
             admission_deadline: None,
-            is_protected: false,
             awaited_announcement: None,
             write_quorum: None,
             read_quorum: None,

@@ -104,7 +104,6 @@ pub fn apply_effect(
                 turn.waiters.end(other.client.id, &end);
             }
         }
-        ServerEffect::Protect(is_protected) => client.is_protected = is_protected,
         ServerEffect::Shutdown => {
             log::info!("{}: SHUTDOWN by user {}", client.peer, client.user());
             let machine = getppid().filter(|_| turn.server.shards.logins.is_run_by_machine());

@@ -121,18 +121,3 @@ fn a_setting_that_would_promise_a_missing_effect_is_refused() {
         assert_eq!(ask(client, line) == "+OK ", is_accepted, "{line}");
     }
 }
-
-#[test]
-fn no_evict_spares_a_client_that_does_not_read() {
-    let server = Server::start(&["--client-output-max=1mb"]);
-    let [mut spared, mut other] = [(); 2].map(|()| Resp::connect(server.address()));
-    ask(&mut spared, "SETRANGE large 30000000 x");
-    ask(&mut spared, "SETRANGE small 20000000 x");
-    assert_eq!(ask(&mut spared, "CLIENT NO-EVICT ON"), "+OK ");
-    let id = ask(&mut other, "CLIENT ID").replace(':', "id=");
-    spared.send(&["GETRANGE", "large", "1", "-1"]);
-    other.send(&["GETRANGE", "small", "1", "-1"]);
-    let admin = &mut Resp::connect(server.address());
-    until("the other is closed", || (!ask(admin, "CLIENT LIST").contains(&id)).then_some(()));
-    assert!(spared.next().starts_with("$30000000 "));
-}

@@ -1,4 +1,4 @@
-//! `CLIENT` subcommands that kill, unblock or protect connections, or control replies.
+//! `CLIENT` subcommands that kill or unblock connections, or control replies.
 
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -69,11 +69,10 @@ pub(crate) const UNBLOCK: CommandSpec = row("client|unblock", -3, Handler::Barri
     ])
     .cluster_version(COLLECTIONS);
 
-pub(crate) const NO_EVICT: CommandSpec =
-    row("client|no-evict", 3, Handler::Report(no_evict, switch), ADMIN)
-        .summary("Exempts the connection from being closed for its unread replies.")
-        .since("7.0.0")
-        .arguments(SWITCH);
+pub(crate) const NO_EVICT: CommandSpec = row("client|no-evict", 3, Handler::Answer(switch), ADMIN)
+    .summary("Does nothing: only clients that do not read their replies are evicted.")
+    .since("7.0.0")
+    .arguments(SWITCH);
 
 pub(crate) const NO_TOUCH: CommandSpec =
     row("client|no-touch", 3, Handler::Report(no_touch, switch), CLIENT)
@@ -140,12 +139,6 @@ fn unblock(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     if is_blocked {
         context.after = After::Effect(ServerEffect::Unblock { id, with_error });
     }
-    Ok(())
-}
-
-fn no_evict(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    switch(args, &mut context.reply)?;
-    context.after = After::Effect(ServerEffect::Protect(is(args.get(2), "ON")));
     Ok(())
 }
 

@@ -163,7 +163,6 @@ impl RespFrontend {
         if role_of(args.get(0)) == Role::Reset {
             let users = &turn.server.users;
             client.access = users.protect(users.anonymous_access(), client.peer.ip());
-            client.is_protected = false;
             kvorum_crash::set_user(client.id, client.user());
         }
         match after {

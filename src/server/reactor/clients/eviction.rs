@@ -57,7 +57,7 @@ impl Clients {
     /// Returns the selected connections, in ascending order.
     fn candidates(&self, select: impl Fn(&Connection) -> bool) -> Vec<Unread> {
         let mut candidates: Vec<_> = (self.connections.iter())
-            .filter(|it| !it.is_abandoned() && !it.client().is_protected && select(it))
+            .filter(|it| !it.is_abandoned() && select(it))
             .map(|it| Unread {
                 bytes: it.unread_bytes().max(it.counted_unread_bytes()),
                 connection: it.id(),
