@@ -94,7 +94,11 @@ fn work(job: Job) -> Done {
 
 /// `>password` becomes `#hash`, and `<password` becomes `!hash` for each of its hashes. A password
 /// that the user has keeps its hash, so the same command twice changes nothing.
-fn prepare(modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>, hash: fn(&[u8]) -> Box<str>) -> Vec<Vec<u8>> {
+fn prepare(
+    modifiers: Vec<Vec<u8>>,
+    mut hashes: Vec<Box<str>>,
+    hash: fn(&[u8]) -> Box<str>,
+) -> Vec<Vec<u8>> {
     let mut prepared = Vec::new();
     for modifier in modifiers {
         match &modifier[..] {
@@ -214,7 +218,7 @@ mod tests {
             let prepared = prepare(
                 words(&["on", ">old", ">new", "<new", "<none", "~>x"]),
                 vec![known.clone()],
- hash,
+                hash,
             );
             let prepared: Vec<_> =
                 prepared.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();

@@ -63,7 +63,15 @@ impl Account {
     /// Returns an account with all permissions that is not stored.
     fn implicit(name: &str, users: u64) -> Account {
         let (user, created, version) = (User::initial_default(), LogIndex(0), LogIndex(0));
-        Account { name: name.into(), etcd: user.etcd().clone(), user, created, version, users, stored_rules: None }
+        Account {
+            name: name.into(),
+            etcd: user.etcd().clone(),
+            user,
+            created,
+            version,
+            users,
+            stored_rules: None,
+        }
     }
 
     /// Identifies the user with its present rules and passwords.

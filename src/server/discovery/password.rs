@@ -56,7 +56,10 @@ pub fn store_password(recorder: &mut Recorder<'_>) {
     recorder.node.write_as(recorder.now, RECORDS, &command, &Options::default(), None);
 }
 
-fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>, stored: Option<&str>) {
+fn warn_if_overruled(
+    Recorder { now, node, discovery, .. }: &mut Recorder<'_>,
+    stored: Option<&str>,
+) {
     let own = discovery.own.password.as_deref();
     let warn_at = &mut discovery.password.warning_at;
     let can_store = Rules::of(node.cluster_version()).stores_password_file && node.applied().0 > 0;

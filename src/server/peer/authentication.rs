@@ -42,7 +42,12 @@ pub struct Authentication {
 
 impl Authentication {
     /// `is_new`: the data directory is empty.
-    pub fn new(config: &Config, secret: Option<Secret>, join_password: Option<Box<str>>, is_new: bool) -> Authentication {
+    pub fn new(
+        config: &Config,
+        secret: Option<Secret>,
+        join_password: Option<Box<str>>,
+        is_new: bool,
+    ) -> Authentication {
         Authentication {
             is_fixed: secret.is_some() || config.peer_tls == TlsMode::Required,
             is_new,
@@ -74,7 +79,8 @@ impl Authentication {
         self.generation = Some(users.generation());
         let own = users.own_password().map(|it| &*it.hash);
         let stored = users.stored_file_password();
-        let mut hashes = Vec::from_iter(stored.into_iter().chain(own).chain(self.join_password.as_deref()));
+        let mut hashes =
+            Vec::from_iter(stored.into_iter().chain(own).chain(self.join_password.as_deref()));
         hashes.dedup();
         self.choices = hashes.iter().map(|hash| Secret::new(hash.as_bytes().to_vec())).collect();
         self.confirmed = 0;

@@ -389,6 +389,13 @@ impl Credentials {
         let mut password = password.map_err(ServeError::Secret)?;
         let joins = !config.join.is_empty() && settings.supervised.is_none();
         let join_password = password.take_if(|_| joins && config.password_file.is_none());
-        Ok(Credentials { cluster_secret, machine_password, password, join_password, certificates, tls })
+        Ok(Credentials {
+            cluster_secret,
+            machine_password,
+            password,
+            join_password,
+            certificates,
+            tls,
+        })
     }
 }
