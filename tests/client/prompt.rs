@@ -175,16 +175,18 @@ fn a_typed_line_is_parsed_as_by_redis_cli() {
 }
 
 #[test]
-fn piped_set_options_are_part_of_the_value_unless_redis_is_given() {
+fn piped_set_options_have_their_meaning_in_redis() {
     let server = Server::start(&[]);
-    let lines = b"SET k abc EX 600\nGET k\nSET 'q' 'you NX'\n";
+    let lines = b"SET k abc EX 600\nSET k other NX\nGET k\nSET 'q' 'you NX'\nGET q\n";
     let output = script(server.address(), lines);
-    assert_prints(&output, 0, "OK\nVALUE abc EX 600\nOK\n");
-    let warning = "kvorum: warning: line 1: EX is stored as part of the value; to use it as an \
-                   option of SET, add --redis\n";
-    assert_eq!(String::from_utf8_lossy(&output.stderr), warning);
-    let output = script_with(server.address(), &["--redis"], &[b"\n", &lines[..]].concat());
-    assert_prints(&output, 0, "OK\nVALUE abc\nOK\n");
+    assert_prints(&output, 0, "OK\nNOT_SET\nVALUE abc\nOK\nVALUE you NX\n");
+    let refused = script(server.address(), b"SET k two words EX 5\nSETEX k 5 v NX\nGET k\n");
+    let replies = String::from_utf8(refused.stdout).unwrap();
+    assert!(
+        replies.matches("ERROR ").count() == 2 && replies.ends_with("VALUE abc\n"),
+        "{replies}"
+    );
+    assert_ne!(server.text().ask("TTL k"), "TTL none");
     assert!(output.stderr.is_empty(), "{output:?}");
 }
 

@@ -22,10 +22,12 @@
 mod calls;
 mod escape;
 mod reply;
+mod set_options;
 mod verbs;
 
 use std::fmt;
 
+use crate::command::{Command, Op};
 use crate::error::ErrorCode;
 use crate::limits::Limits;
 use crate::request::Request;
@@ -35,6 +37,7 @@ pub use escape::Escaped;
 pub use reply::{
     Shape, encode, encode_collection_change, encode_help, encode_line_error, encode_stream_error,
 };
+pub use set_options::ends_in_set_option;
 use verbs::parse_line;
 
 /// A parsed line.
@@ -48,6 +51,21 @@ pub enum Line<'a> {
     Help,
     /// Closes the connection after the replies to what came before it.
     Quit,
+}
+
+impl<'a> Line<'a> {
+    /// Returns the value of a `SET`, `SETEX` or `CAS`.
+    #[inline]
+    #[must_use]
+    pub fn value(&self) -> Option<&'a [u8]> {
+        match *self {
+            Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))
+            | Line::Call(Call::SetFor { value, .. } | Call::CompareAndSet { value, .. }) => {
+                Some(value)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Why a line is not a request. It is answered with [`encode_line_error`], nothing was applied, and

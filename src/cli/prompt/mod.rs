@@ -21,7 +21,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_client::{Reply, Value};
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
-use kvorum_protocol::{Command, Limits, Op, Read, Request, Response};
+use kvorum_protocol::{Limits, Read, Request, Response};
 use rustix::fs::{FileType, fstat};
 use rustyline::error::ReadlineError;
 use serde_json::json;
@@ -40,10 +40,11 @@ pub(super) use table::is_supported as is_redis_command;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PromptFlags {
-    /// Parse piped input as redis-cli does: with quotes, and with options after the value of SET
+    /// Parse piped input as redis-cli does, with quotes in any position
     ///
-    /// Without this flag, `SET token abc EX 60` stores "abc EX 60" and prints a warning, and quotes
-    /// are interpreted only if the key starts with one.
+    /// Without this flag, a value is the rest of the line, and quotes are interpreted only if the
+    /// key starts with one. A line that ends in an option of SET, such as `SET token abc EX 60`, is
+    /// always parsed as in redis-cli.
     #[arg(long)]
     redis: bool,
     /// Print each reply as one line of JSON; implies --redis
@@ -185,7 +186,7 @@ impl Prompt {
             let (output, is_last) = match text::parse(&raw, 0, &Limits::MAX) {
                 Ok(_) if raw.trim_ascii().is_empty() => continue,
                 Ok(Some(_)) if has_redis_syntax => (self.execute_redis_line(&raw), false),
-                Ok(Some(_)) => (self.execute_text_line(number, raw.trim_ascii_start()), false),
+                Ok(Some(_)) => (self.execute_text_line(raw.trim_ascii_start()), false),
                 // The producer of a pipe may have died in the middle of the value.
                 Ok(None) => (self.reject("the last line has no newline, so it was not sent"), true),
                 Err(error) => (self.reject(&error.to_string()), true),
@@ -234,7 +235,7 @@ impl Prompt {
     }
 
     /// Executes a line in the syntax of the text protocol. `raw` includes the line end.
-    fn execute_text_line(&mut self, number: u64, raw: &[u8]) -> Output {
+    fn execute_text_line(&mut self, raw: &[u8]) -> Output {
         let quoted = Quoted::read(raw);
         let line = match (&quoted, text::parse(raw, 0, &Limits::MAX)) {
             (Some(Ok(quoted)), _) => quoted.line(),
@@ -246,17 +247,15 @@ impl Prompt {
         match line {
             // Trailing blanks count only as part of a value.
             Err(LineError::Usage(_)) if raw.len() > trimmed.len() + 1 => {
-                return self.execute_text_line(number, &[trimmed, b"\n"].concat());
+                return self.execute_text_line(&[trimmed, b"\n"].concat());
             }
-            Ok(Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))) => {
-                // A quoted value is unambiguous, and ends in its quote in the raw line.
-                let is_unquoted = trimmed.ends_with(value.trim_ascii_end());
-                if let Some(option) = redis::trailing_set_option(value).filter(|_| is_unquoted) {
-                    self.notify(&format!(
-                        "kvorum: warning: line {number}: {option} is stored as part of the value; \
-                         to use it as an option of SET, add --redis"
-                    ));
-                }
+            // A quoted value is unambiguous, and ends in its quote in the raw line.
+            Ok(line)
+                if line.value().is_some_and(|value| {
+                    trimmed.ends_with(value.trim_ascii_end()) && text::ends_in_set_option(value)
+                }) =>
+            {
+                return self.execute_redis_line(raw);
             }
             Err(LineError::UnknownVerb(name))
                 if table::is_data_command(name) || is(name, "SELECT") =>

@@ -71,51 +71,9 @@ pub(super) fn parse<'a>(
     }
 }
 
-/// Returns the name of the SET option in which a text protocol value seems to end.
-pub(super) fn trailing_set_option(value: &[u8]) -> Option<&'static str> {
-    let words = value.rsplit(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let last_first: Vec<&[u8]> = words.take(3).collect();
-    let find = |word: &[u8], options: &[&'static str]| {
-        options.iter().copied().find(|option| word.eq_ignore_ascii_case(option.as_bytes()))
-    };
-    // At least one word has to remain as the value.
-    let with_argument = match last_first[..] {
-        [number, option, _] if number.iter().all(u8::is_ascii_digit) => {
-            find(option, &["EX", "PX", "EXAT", "PXAT", "IFEQ", "IFNE"])
-        }
-        [_, option, _] => find(option, &["IFEQ", "IFNE"]),
-        _ => None,
-    };
-    with_argument.or_else(|| match last_first[..] {
-        // In lower case, this is more likely the end of a sentence.
-        [b"GET", _, ..] => Some("GET"),
-        [option, _, ..] => find(option, &["NX", "XX", "KEEPTTL"]),
-        _ => None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_value_that_ends_in_set_options_is_recognized() {
-        for (value, option) in [
-            ("abc EX 60", Some("EX")),
-            ("two words px 5 ", Some("PX")),
-            ("you NX", Some("NX")),
-            ("v EX 60 xx", Some("XX")),
-            ("v GET", Some("GET")),
-            ("v IFEQ old", Some("IFEQ")),
-            ("NX", None),
-            ("EX 60", None),
-            ("my ex wife", None),
-            ("what you get", None),
-            ("", None),
-        ] {
-            assert_eq!(trailing_set_option(value.as_bytes()), option, "{value}");
-        }
-    }
 
     #[test]
     fn options_that_only_redis_has_make_a_redis_command() {

@@ -60,11 +60,6 @@ pub fn continues_as_redis(input: &[u8], limits: &Limits) -> bool {
         .is_some_and(|line| line[0] == b'*' || Dialect::of(line, limits) == Dialect::Redis)
 }
 
-/// Whether the text after the key of a `SET` is a value and valid options to Redis.
-pub fn has_options(value: &[u8]) -> bool {
-    split(value, &mut Args::new()).is_some_and(|it| it.len() > 1 && are_options(it.rest(1)))
-}
-
 /// Returns the words of an inline command, if it is valid and has any.
 fn split<'a>(line: &'a [u8], args: &'a mut Args) -> Option<Arguments<'a>> {
     let is_valid = line.len() <= RESP_INLINE_BYTES_MAX && split_inline(line, args).is_ok();

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::RESP_INLINE_BYTES_MAX;
 use kvorum_protocol::text::{self, Line};
 use kvorum_protocol::{Command, Limits, Op, Request};
 
-use super::inline::{Dialect, has_options};
+use super::inline::Dialect;
 use kvorum_core::Instant;
 
 /// The start of the command with which redis-cli ends a file.
@@ -160,7 +160,7 @@ impl Lines {
             Ok(Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))) => {
                 self.has_write = true;
                 self.has_quotes |= matches!(value, [b'"' | b'\'', ..]);
-                self.has_options |= has_options(value);
+                self.has_options |= text::ends_in_set_option(value);
             }
             Ok(Line::Call(_)) => self.has_write = true,
             Err(_) if is_command(verb) && !text::is_http_request(line) => {

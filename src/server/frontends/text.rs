@@ -22,6 +22,9 @@ const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plai
 const MEMCACHED: &str = "this looks like a Memcached client, and its `set` was not applied; \
     connect it to the port of --memcached-listen";
 
+const SET_OPTIONS: &str = "a value cannot end in an option of Redis's SET, such as NX or EX 60, so \
+    nothing was stored; use SETEX or CAS, or send the line with kvorum cli or redis-cli";
+
 /// The text protocol state of a connection.
 #[derive(Debug)]
 pub struct TextFrontend {
@@ -191,6 +194,9 @@ impl TextFrontend {
             let request = match line {
                 Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
                 Ok(Line::Help) => Err(None),
+                Ok(line) if line.value().is_some_and(text::ends_in_set_option) => {
+                    Err(Some(LineError::Usage(SET_OPTIONS)))
+                }
                 Ok(Line::Request(request)) => Ok((request, Shape::of(&request))),
                 Ok(Line::Call(call)) => Ok((call.request(scratch), call.shape())),
                 Err(_) if text::is_http_request(&rest[..length]) => {

@@ -286,11 +286,14 @@ mod slow {
             assert_eq!(text.ask("DELETE session"), "OK");
         }
         // A text client waits for its reply, or closes its side.
-        assert_eq!(server.text().ask("SET waits v EX 1000"), "OK");
+        for line in ["SET k v EX 1000", "SETEX k 10 v NX", "CAS k 0 two words px 5"] {
+            assert!(server.text().ask(line).starts_with("ERROR BAD_REQUEST "), "{line}");
+        }
         let mut closes = server.raw();
-        closes.send(b"SET closes v NX\nGET closes\nGET waits\n");
+        closes.send(b"SET k v NX\nGET k\nSET k my ex wife\nGET k\n");
         closes.finish();
-        assert_eq!(closes.rest(), b"OK\nVALUE v NX\nVALUE v EX 1000\n");
+        let replies = String::from_utf8(closes.rest()).unwrap();
+        assert!(replies.ends_with("\nNOT_FOUND\nOK\nVALUE my ex wife\n"), "{replies}");
     }
 
     /// One client sends forever and never reads, beside a well-behaved one.
