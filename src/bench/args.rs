@@ -75,7 +75,7 @@ pub struct Args {
 
     /// Maximum number of requests in flight per connection
     #[arg(
-        short, long, default_value_t = 1,
+        short = 'P', long, default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=65_536)
     )]
     pub pipeline: u32,

@@ -375,7 +375,9 @@ enum Command {
 #[command(mut_arg("servers", |flag| flag.short('u')))]
 #[command(mut_arg("protocol", |flag| flag.default_value_if("command", IsPresent, "resp")))]
 struct BenchFlags {
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Connection")]
+    port: servers::PortFlag,
+    #[command(flatten, next_help_heading = None)]
     args: bench::Args,
     /// Send this Redis command instead of GET and SET; implies --protocol resp. If repeated, each
     /// request consists of all the commands, in order
@@ -456,8 +458,8 @@ fn run(cli: Cli) -> Result<(), Error> {
     }
 }
 
-fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result<(), Error> {
-    (args.servers, access.url) = servers::resolve(&args.servers, None).map_err(Error::Usage)?;
+fn run_bench(BenchFlags { mut args, command, port, mut access }: BenchFlags) -> Result<(), Error> {
+    (args.servers, access.url) = port.resolve(&args.servers).map_err(Error::Usage)?;
     servers::refuse_database(&access.url).map_err(Error::Usage)?;
     if args.servers.iter().any(|server| server.contains('/')) {
         let reason = "the benchmark connects only over TCP; use HOST:PORT, or redis-benchmark -s";

@@ -36,11 +36,8 @@ struct RawClientFlags {
     #[arg(default_value = LISTEN_DEFAULT)]
     servers: Vec<String>,
 
-    /// Server port; the host is 127.0.0.1 unless --servers is given [default: 6379]
-    ///
-    /// Overrides KVORUM_SERVERS. With --servers, it applies to the servers without a port.
-    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
-    port: Option<u16>,
+    #[command(flatten)]
+    port: RawPortFlag,
 
     /// Timeout, including retries; servers wait up to 5000 ms for a quorum by default
     #[arg(long, value_name = "MS", default_value_t = 6000)]
@@ -49,6 +46,59 @@ struct RawClientFlags {
 
     #[command(flatten)]
     access: AccessFlags,
+}
+
+#[derive(Debug, clap::Args)]
+struct RawPortFlag {
+    /// Server port; the host is 127.0.0.1 unless --servers is given [default: 6379]
+    ///
+    /// Overrides KVORUM_SERVERS. With --servers, it applies to the servers without a port.
+    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+}
+
+/// `-p`, in a command that also has `--servers`. As a field, it must come before that flag, whose
+/// parser removes it from the matches.
+#[derive(Debug)]
+pub(super) struct PortFlag {
+    port: Option<u16>,
+    /// Whether `--servers` is on the command line.
+    has_servers: bool,
+}
+
+impl PortFlag {
+    /// Returns the servers that the two flags name together.
+    pub(super) fn resolve(
+        &self,
+        servers: &[String],
+    ) -> Result<(Vec<String>, UrlSettings), clap::Error> {
+        match self.port {
+            Some(port) if !self.has_servers => resolve(&[port.to_string()], None),
+            port => resolve(servers, port),
+        }
+    }
+}
+
+impl clap::Args for PortFlag {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        RawPortFlag::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        PortFlag::augment_args(command)
+    }
+}
+
+impl FromArgMatches for PortFlag {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<PortFlag, clap::Error> {
+        let RawPortFlag { port } = RawPortFlag::from_arg_matches(matches)?;
+        let has_servers = matches.value_source("servers") == Some(ValueSource::CommandLine);
+        Ok(PortFlag { port, has_servers })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        PortFlag::from_arg_matches(matches).map(|flag| *self = flag)
+    }
 }
 
 /// The validated connection flags.
@@ -75,13 +125,9 @@ impl clap::Args for ClientFlags {
 
 impl ClientFlags {
     fn parse(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
-        let RawClientFlags { mut servers, port, timeout_ms, mut access } =
+        let RawClientFlags { mut servers, timeout_ms, mut access, .. } =
             RawClientFlags::from_arg_matches(matches)?;
-        let has_flag = matches.value_source("servers") == Some(ValueSource::CommandLine);
-        if let Some(port) = port.filter(|_| !has_flag) {
-            servers = vec![port.to_string()];
-        }
-        (servers, access.url) = resolve(&servers, port)?;
+        (servers, access.url) = PortFlag::from_arg_matches(matches)?.resolve(&servers)?;
         Ok(ClientFlags { servers, timeout_ms, database: 0, access })
     }
 }
@@ -154,7 +200,7 @@ impl FromArgMatches for KeyFlags {
 
 /// Parses the values of `--servers` or its variable. An empty variable counts as unset, as for
 /// `kvorum serve`.
-pub(super) fn resolve(
+fn resolve(
     values: &[String],
     port: Option<u16>,
 ) -> Result<(Vec<String>, UrlSettings), clap::Error> {

@@ -61,10 +61,27 @@ pub(super) fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
         root = root.help_template(OVERVIEW);
     }
     let (words, command) = move_connection_flags(&root, words)?;
+    refuse_host_flag(&words, command)?;
     let command = command.clone();
     let matches = root.try_get_matches_from_mut(words);
     let matches = matches.map_err(|error| improve_suggestion(error, &command))?;
     Cli::from_arg_matches(&matches)
+}
+
+/// Rejects redis-cli's `-h HOST`, which would print the help and exit with code 0.
+fn refuse_host_flag(words: &[OsString], command: &Command) -> Result<(), clap::Error> {
+    let connects = command.get_arguments().any(|flag| flag.get_id() == "servers");
+    let options = words.split(|word| word == "--").next().unwrap_or_default();
+    let is_host = |[flag, next]: &[OsString; 2]| {
+        flag == "-h"
+            && !next.as_encoded_bytes().starts_with(b"-")
+            && command.find_subcommand(next).is_none()
+    };
+    if (connects || command.has_subcommands()) && options.array_windows().any(is_host) {
+        let message = "-h prints the help, and takes no host; use --servers HOST:PORT";
+        return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
+    }
+    Ok(())
 }
 
 /// Moves connection flags and `--json` from before a subcommand to after it. Also returns that
@@ -169,6 +186,7 @@ fn flag_tip(flag: &str, command: &Command) -> Option<String> {
         return file_tip(flag);
     }
     let name = flag.strip_prefix('-')?.trim_start_matches('-');
+    let is_bench = command.get_name() == "bench";
     let tip = match name {
         "servers" | "u" if serves => {
             "it belongs to client commands such as `kvorum get`; a server takes --listen HOST:PORT"
@@ -177,6 +195,10 @@ fn flag_tip(flag: &str, command: &Command) -> Option<String> {
             "a server takes --listen HOST:PORT; for a prompt, run `kvorum cli -p PORT`"
         }
         "port" | "host" | "bind" if serves => "use --listen HOST:PORT",
+        "n" if is_bench => "use --requests COUNT",
+        "r" if is_bench => "use --key-space KEYS",
+        "d" if is_bench => "use --value-bytes BYTES",
+        "s" | "server" if is_bench => "use --servers HOST:PORT",
         "port" | "host" | "endpoints" if connects => "use --servers HOST:PORT",
         "s" | "socket" | "unix-socket" if connects => "use --servers /PATH",
         "a" | "pass" | "password" if serves || connects => "use --password-file FILE",
@@ -283,7 +305,7 @@ mod tests {
             ("-u get del get", "del -u get get"),
             ("--json -p 7000 get k", "get --json -p 7000 k"),
             ("--servers a snapshot", "snapshot --servers a"),
-            ("--servers a bench -p 16", "bench --servers a -p 16"),
+            ("-p 7000 bench -P 16", "bench -p 7000 -P 16"),
         ] {
             let root = Cli::command();
             assert_eq!(move_connection_flags(&root, words(line)).unwrap().0, words(expected));
@@ -301,8 +323,11 @@ mod tests {
             ("serve --maxmemory 1gb", "tip: did you mean --memory-max?"),
             ("get k --server a", "tip: did you mean --servers?"),
             ("get k -a secret", "tip: use --password-file FILE"),
-            ("bench --port 7000", "tip: use --servers HOST:PORT"),
-            ("-p 7000 bench", "--port cannot precede `bench`"),
+            ("bench -s db1", "tip: use --servers HOST:PORT"),
+            ("bench -n 1000", "tip: use --requests COUNT"),
+            ("bench -h db1 -p 7000", "takes no host"),
+            ("-h db1 set k v", "takes no host"),
+            ("-n 1000 bench", "--database cannot precede `bench`"),
             ("-p 7000 demo", "--port cannot precede `demo`"),
             ("-p 7000 mget a b", "tip: to run a Redis command, use `kvorum cli mget ...`"),
             ("set k v EX 10", "tip: use --ttl"),

@@ -23,6 +23,18 @@ fn the_port_flag_overrides_the_variable() {
     for line in [format!("-p {port} ping"), format!("ping --servers 127.0.0.1 --port {port}")] {
         assert_eq!(run(&line, &[("KVORUM_SERVERS", "invalid:0")]), (0, "PONG\n".into()));
     }
+    assert_eq!(run(&format!("ping --servers 127.0.0.1:1 --port {port}"), &[]).0, 2);
+}
+
+#[test]
+fn a_benchmark_goes_to_the_server_of_the_port_flag() {
+    let (meant, other) = (Server::start(&[]), Server::start(&[]));
+    let (_, port) = meant.address().rsplit_once(':').unwrap();
+    let bench = format!("bench -p {port} -P 2 --set 1 --requests 10 --warmup-seconds 0 -c 1");
+    assert_eq!(run(&bench, &[("KVORUM_SERVERS", other.address())]).0, 0);
+    assert_eq!(run(&format!("{bench} -u {}", other.address()), &[]).0, 2);
+    assert!(!meant.text().ask("STATUS").contains(" keys=0 "));
+    assert!(other.text().ask("STATUS").contains(" keys=0 "));
 }
 
 #[test]

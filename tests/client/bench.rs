@@ -142,7 +142,7 @@ mod slow {
         let server = Server::start(&[]);
         let bench = |flags: &str, commands: &[&str]| {
             let load =
-                format!("bench -c 2 -p 4 --requests 100 --warmup-seconds 0 -q --json {flags}");
+                format!("bench -c 2 -P 4 --requests 100 --warmup-seconds 0 -q --json {flags}");
             kvorum()
                 .args(load.split_ascii_whitespace())
                 .args(["--servers", server.address()])

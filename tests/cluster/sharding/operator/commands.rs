@@ -95,7 +95,7 @@ mod slow {
             assert!(output.contains(store.group(2).address(1)), "{line}: {output}");
             assert!(!output.contains(store.root().address(1)), "{line}: {output}");
         }
-        let bench = "bench --json --warmup-seconds 0 -c 3 -p 4 --requests 200 --key-space 50";
+        let bench = "bench --json --warmup-seconds 0 -c 3 -P 4 --requests 200 --key-space 50";
         for protocol in ["binary", "text", "resp"] {
             let report = run(&format!("{bench} --preload --check --protocol {protocol}"));
             let report: Value = serde_json::from_str(&report).unwrap();
