@@ -286,6 +286,8 @@ rules! {
         drops_truncated_segments,
     }
     RELEASE_0_1_6 {
+        /// `ACL SETUSER` takes `nx` after its rules.
+        set_user_has_nx,
         /// `EXEC` fails if a watched key was missing, and has been created and deleted since, or if
         /// a `SWAPDB` has been reverted.
         watch_detects_passing_keys,

@@ -353,8 +353,24 @@ fn the_acl_commands_come_with_the_notes_about_users() {
         notes.contains("-@dangeros of app is omitted") && notes.contains("spelling"),
         "{notes}"
     );
-    assert!(notes.contains("users with the same names"), "{notes}");
     assert!(!notes.contains("save") && !notes.contains("hunter2"), "{notes}");
+}
+
+#[test]
+fn the_acl_commands_do_not_replace_an_existing_user() {
+    let files = Files::new("user admin on >redis ~app:* +get\nuser shop on >s ~* +@all");
+    let server = Server::start(&["--password-file", &files.write("password", "first")]);
+    let mut redis = Resp::connect(server.address());
+    ask(&mut redis, "AUTH first");
+    ask(&mut redis, "ACL SETUSER admin on >own ~* +@all");
+    for _ in 0..2 {
+        let replies = files.create_users(&server, "first");
+        assert!(
+            replies.starts_with("ERR user 'admin' exists") && replies.ends_with("OK\n"),
+            "{replies}"
+        );
+    }
+    assert!(ask(&mut redis, "AUTH admin own").starts_with("+OK"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use crate::Error;
-use crate::output::{Stdout, warn};
+use crate::output::Stdout;
 
 /// Convert a redis.conf to kvorum's settings and ACL commands
 ///
@@ -19,7 +19,8 @@ pub(crate) struct ConvertFlags {
 
     /// Print only the ACL commands, on standard output, to pipe them into redis-cli
     ///
-    /// Standard error lists the rules that are omitted and the users that are disabled.
+    /// Standard error lists the rules that are omitted and the users that are disabled. Each
+    /// command fails if kvorum has another user with that name, except for `default`.
     #[arg(long)]
     acl: bool,
 }
@@ -29,10 +30,6 @@ pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
     let conversion = conversion.map_err(|error| Error::Command(error.into()))?;
     let commands = conversion.acl_commands();
     if flags.acl {
-        warn(
-            "the ACL commands replace the passwords and permissions of users with the same names; \
-             compare them with `kvorum user list` first",
-        );
         _ = io::stderr().write_all(conversion.acl_report().as_bytes());
         return Stdout.write_all(commands.as_bytes());
     }

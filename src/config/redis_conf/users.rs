@@ -270,6 +270,8 @@ impl Account {
     fn command(&self) -> String {
         let words =
             std::iter::once(self.name.as_bytes()).chain(self.rules.iter().map(Vec::as_slice));
+        // The store may have a user with this name, such as its administrator.
+        let words = words.chain((self.name != DEFAULT).then_some(&b"nx"[..]));
         words.fold("ACL SETUSER".to_owned(), |line, word| line + " " + &quoted(word))
     }
 }

@@ -261,13 +261,15 @@ const NO_ADMINISTRATOR_LEFT: CommandError<'static> = CommandError::Words(
 
 fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let name = check_name(args.get(2))?;
-    let modifiers = match modifiers(args) {
+    let mut modifiers = match modifiers(args) {
         Ok(modifiers) => modifiers,
         Err(text) => {
             reply.error(&text);
             return Ok(());
         }
     };
+    let has_nx = Rules::of(keys.cluster_version()).set_user_has_nx;
+    let keeps_existing = modifiers.pop_if(|last| has_nx && is(last, "nx")).is_some();
     let before = user_of(keys, name.as_bytes());
     if before.is_none() && keys.count(USERS).keys >= USERS_MAX {
         return Err(CommandError::Words("ERR there are 10000 users, and may not be more"));
@@ -286,6 +288,11 @@ fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
         && let Some(before) = &before
     {
         user.narrow_initial_etcd_rule(before, &modifiers);
+    }
+    if keeps_existing && before.as_ref().is_some_and(|before| before.rules() != user.rules()) {
+        let remedy = "' exists with other rules; choose another name, or omit nx to replace it";
+        reply.error(format!("ERR user '{name}{remedy}").as_bytes());
+        return Ok(());
     }
     if before.as_ref().is_some_and(administers)
         && !administers(&user)
