@@ -11,22 +11,23 @@ use kvorum_storage::snapshot::Line;
 use serde_json::json;
 
 use crate::Error;
+use crate::migrate::omissions;
 use crate::output::{JsonFlag, Listing, warn, with_bytes};
 use crate::servers::{ClientError, KeyFlags};
-
-/// How many keys `--values` checks for other types, so that it does not read a prefix twice.
-const CHECKED_KEYS_MAX: usize = 1000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {
     /// Print at most this many keys
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
-    /// Print strings with their values as JSON lines; omits other types
+    /// Print strings with their values as JSON lines
     ///
-    /// Warns if one of the first 1000 keys is omitted. `kvorum export` includes all types.
+    /// The exit code is 1 if a key has another type. `kvorum export` includes all types.
     #[arg(long)]
     values: bool,
+    /// With --values, leave out the keys that are not strings
+    #[arg(long, requires = "values")]
+    skip_unsupported: bool,
     #[command(flatten)]
     json: JsonFlag,
     /// The key prefix, not a pattern [default: all keys]
@@ -53,7 +54,7 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     let mut out = Listing::new();
     let mut is_empty = true;
     if flags.values {
-        is_empty = !print_values(connected.calls(), prefix, limit, &mut out)?;
+        is_empty = !print_values(flags, connected.calls(), limit, &mut out)?;
     } else {
         for key in connected.calls().list_keys(prefix).take(limit) {
             print_key(&key.map_err(ClientError::Call)?, &flags.json, &mut out)?;
@@ -66,16 +67,18 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     out.flush()
 }
 
-/// Prints the strings, and warns if keys of other types are among them. Returns whether it found a
-/// key of any type.
+/// Prints the strings, and reports keys of other types among them. Returns whether it found a key
+/// of any type.
 fn print_values(
+    flags: &ListFlags,
     calls: Calls<'_>,
-    prefix: &[u8],
     limit: usize,
     out: &mut Listing,
 ) -> Result<bool, Error> {
-    // The server omits other types silently, so a listing of the first keys runs alongside.
-    let mut keys = calls.list_keys(prefix).take(CHECKED_KEYS_MAX).map_while(Result::ok).peekable();
+    let (prefix, mut failure) = (flags.prefix.as_bytes(), None);
+    // The server omits other types silently, so a listing of all keys runs alongside.
+    let keys = calls.list_keys(prefix).map_while(|key| key.map_err(|it| failure = Some(it)).ok());
+    let mut keys = keys.peekable();
     // A key that is only in that listing may also have been written or deleted in between.
     let is_collection = |key: &[u8]| calls.get(key).is_err_and(|error| error.is_wrong_type());
     let (mut printed, mut omitted, mut line) = (0, None, Vec::new());
@@ -91,13 +94,15 @@ fn print_values(
     if printed < limit {
         omitted = omitted.or_else(|| keys.find(|key| is_collection(key)));
     }
+    out.flush()?;
+    failure.map_or(Ok(()), |error| Err(ClientError::Call(error)))?;
     if let Some(key) = &omitted {
-        out.flush()?;
-        warn(format_args!(
-            "warning: --values omits keys that are not strings, such as {}; `kvorum export` \
-             includes all types",
+        let what = format_args!(
+            "--values omits keys that are not strings, such as {}; `kvorum export` includes all \
+             types",
             Escaped(key)
-        ));
+        );
+        omissions::unsupported(flags.skip_unsupported, what)?;
     }
     Ok(printed > 0 || omitted.is_some())
 }

@@ -82,6 +82,15 @@ pub struct Key<'r> {
     pub value: Value<'r>,
 }
 
+impl Key<'_> {
+    /// Returns whether the key, or each field of a small hash, has expired by this Unix time.
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at.is_some_and(|at| at <= now_ms)
+            || matches!(&self.value, Value::Small(small) if small.size.has_expired(now_ms))
+    }
+}
+
 /// Reads the records of an RDB file.
 pub struct RdbReader<'i, 'a> {
     input: &'i mut Input<'a>,

@@ -1,7 +1,7 @@
 //! The value of a key in an RDB file.
 
 use kvorum_collections::stream::{Stream, StreamId, entry_bytes};
-use kvorum_collections::{Element, Kind};
+use kvorum_collections::{Element, Field, Kind};
 use kvorum_commands::rdb::{self, Item, Version};
 
 use super::FileError;
@@ -34,20 +34,24 @@ pub struct Size {
     pub longest: usize,
     /// The number of hash fields with a TTL, or of a stream's pending entries.
     pub indexed: u64,
+    /// The latest expiry time of a hash field.
+    last_deadline: u64,
 }
 
 impl Size {
     /// Creates the size of an empty collection.
     pub fn new(kind: Kind) -> Size {
-        Size { kind, items: 0, bytes: 0, longest: 0, indexed: 0 }
+        Size { kind, items: 0, bytes: 0, longest: 0, indexed: 0, last_deadline: 0 }
     }
 
     pub(super) fn add(&mut self, item: Item<'_>) {
         let (bytes, longest) = match item {
             Item::Element(element) => {
                 let (name, value) = (element.name().len(), element.value().len());
-                let has_ttl = matches!(element, Element::Field(field) if field.deadline.is_some());
-                self.indexed += u64::from(has_ttl);
+                if let Element::Field(Field { deadline: Some(at), .. }) = element {
+                    self.indexed += 1;
+                    self.last_deadline = self.last_deadline.max(at);
+                }
                 (name + value, name.max(value))
             }
             // Consecutive entries share their names.
@@ -65,6 +69,13 @@ impl Size {
 
     pub(super) fn add_groups(&mut self, stream: Option<&Stream>) {
         self.indexed += stream.map_or(0, |stream| pending(stream) as u64);
+    }
+
+    /// Returns whether it is a hash whose fields have all expired by this Unix time.
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
+        self.kind == Kind::Hash
+            && self.indexed == self.items
+            && (1..=now_ms).contains(&self.last_deadline)
     }
 
     /// Returns whether there is nothing to store. Redis ignores such a key when it loads a file.

@@ -74,6 +74,12 @@ pub(crate) fn update(data: &Path, recorded: &[SetAside]) -> Result<Vec<SetAside>
     Ok(kept)
 }
 
+/// Returns whether a directory is that of a member that is set aside.
+#[must_use]
+pub fn is_one(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
+}
+
 /// Returns the advice for a data directory that has members set aside.
 #[must_use]
 pub fn advice(data: &Path) -> Option<String> {

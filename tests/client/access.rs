@@ -246,7 +246,7 @@ mod slow {
         let file = directory.path().join("backup");
         run(&["backup", file.to_str().unwrap()]);
         assert!(file.exists());
-        let lines = run(&["export", "-"]);
+        let lines = run(&["export", "--keys-only", "-"]);
         assert_eq!(lines, "{\"key\":\"k\",\"value\":\"v\"}\n");
         let pairs = directory.path().join("pairs");
         fs::write(&pairs, lines).unwrap();

@@ -43,8 +43,12 @@ fn a_listing_of_values_reports_that_it_omits_other_types() {
     for (flags, lines, warns) in
         [("", 2, true), (" b", 0, true), (" c", 1, false), (" --limit 1", 1, false)]
     {
-        let [stdout, stderr] = call(&format!("list --values{flags}"));
+        let [stdout, stderr] = call(&format!("list --values --skip-unsupported{flags}"));
         assert_eq!(stdout.lines().count(), lines, "{flags}: {stdout}");
         assert_eq!(stderr.contains("not strings, such as b;"), warns, "{flags}: {stderr}");
     }
+    call(&format!("cli MSET{}", String::from_iter((0..1500).map(|n| format!(" a{n} v")))));
+    let output = kvorum().args(["-u", server.address(), "list", "--values"]).run();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && error.contains("such as b;"), "{error}");
 }

@@ -58,13 +58,13 @@ fn an_incomplete_response_imports_nothing() {
         (&[token, r#"200||["a""#], 1, "cut off"),
         (&[token, list, sessions, one], 1, "unusable response"),
         (&[token, list, sessions, denied], 1, "Permission denied"),
-        (&[token, list, sessions, deleted, one, "200|X-Consul-Index: 6||"], 0, "took writes"),
+        (&[token, list, sessions, deleted, one, "200|X-Consul-Index: 6||"], 1, "took writes"),
     ] {
         let line =
             format!("--servers {} import --from consul://{}/a", target.address(), mock(responses));
         let output = kvorum().env("CONSUL_HTTP_TOKEN", "secret").args(line.split(' ')).run();
         assert!(!check(output, code, &[part]).contains("secret"));
-        assert_eq!(ours.get("kv/a").status == 200, code == 0);
+        assert_eq!(ours.get("kv/a").status == 200, part == "took writes");
     }
 }
 
@@ -90,10 +90,25 @@ mod programs {
             (theirs.get("kv/?recurse").body, Server::start(&["--memory-max", "100kb"]));
         import(&small, from, 1, &["no member reports a Consul port", "of --memory-max are free"]);
         import(&target, &format!("{from} --consul-database 0"), 1, &["serve database 3"]);
-        import(&target, &format!("{from} --dry-run --replace"), 0, &["would import 75 keys"]);
-        import(&target, &format!("{from}/none"), 0, &["imported 0 keys", "no key has the prefix"]);
+        import(
+            &target,
+            &format!("{from} --dry-run --replace --skip-unsupported"),
+            0,
+            &["would import 75 keys"],
+        );
+        import(
+            &target,
+            &format!("{from}/none --skip-unsupported"),
+            0,
+            &["imported 0 keys", "no key has the prefix"],
+        );
         assert_eq!(ours.get("kv/?keys").body, "[]");
-        import(&target, &format!("{from}/app/é%20?@"), 0, &["imported 1 key", "has a prefix"]);
+        import(
+            &target,
+            &format!("{from}/app/é%20?@ --skip-unsupported"),
+            0,
+            &["imported 1 key", "has a prefix"],
+        );
 
         ours.put("kv/both", "new");
         redis(&target, "SELECT 3|RPUSH list a");
@@ -164,12 +179,12 @@ mod programs {
         redis(&target, "ACL SETUSER default +@all");
         import(
             &target,
-            &format!("{from} --dry-run"),
+            &format!("{from} --dry-run --skip-unsupported"),
             0,
             &["would import 2 nodes", "lose their name"],
         );
         let summary = "imported 2 nodes and 1 service instance; kept 1 existing";
-        import(&target, from, 0, &[summary, "node \"dead\"", "Connect", "keep their last status"]);
+        import(&target, from, 1, &[summary, "node \"dead\"", "Connect", "keep their last status"]);
         assert_eq!(ours.get("catalog/services").json(), json!({ "web": ["v1"] }));
         assert_eq!(ours.get("health/node/b").body, "[]");
         let [copy, original] = [&ours, theirs].map(|api| api.get("catalog/node/a").json());
@@ -184,7 +199,12 @@ mod programs {
         assert!(is_marked());
         application.put("agent/service/register", &web);
         assert!(!is_marked());
-        import(&target, from, 0, &["0 nodes and 0 service instances; kept 2 existing"]);
+        import(
+            &target,
+            &format!("{from} --skip-unsupported"),
+            0,
+            &["0 nodes and 0 service instances; kept 2 existing"],
+        );
         application.put(pass, "");
         assert_eq!(ours.get("health/service/web?passing").json()[0]["Node"]["Node"], "a");
     }

@@ -83,7 +83,7 @@ fn a_deleted_tree_is_found_in_the_log_and_recovered() {
     find("--command consul|create", "database=none");
     let found = find("--key app/k --command consul|remove", "range_end");
     let version = found.split(' ').find_map(|it| it.strip_prefix("to_version=")).unwrap();
-    run(&server, &format!("recover {data} --to-version {version}"), 0, &[]);
+    run(&server, &format!("recover {data} --key app/* --to-version {version}"), 0, &[]);
     assert_eq!(api.get("kv/app/k").json()[0]["Flags"], 1_u64 << 32);
 }
 
@@ -179,9 +179,11 @@ mod slow {
         register(&api);
         let state =
             |api: &Api| ["kv/k", "session/list", "health/service/web"].map(|it| api.get(it).json());
-        let (before, omits) = (state(&api), "omits Consul's catalog");
+        let (before, omits) = (state(&api), "Consul's catalog");
         run(&server, &format!("backup {at}/backup"), 0, &["keys=1 ", "consul_records="]);
-        run(&server, &format!("export --include-leased {at}/lines"), 0, &[omits]);
+        run(&server, &format!("export --include-leased {at}/lines"), 1, &[omits]);
+        let export = "export --skip-unsupported";
+        run(&server, &format!("{export} --include-leased {at}/lines"), 0, &[omits]);
         redis(&server, "ACL SETUSER nightly on >pw %R~* +export");
         let mut named = kvorum();
         named.env("KVORUM_PASSWORD", "pw").args([
@@ -190,12 +192,13 @@ mod slow {
             "--user",
             "nightly",
         ]);
-        check(named.args(["export", "-"]).run(), 0, &[omits, r#""key":"k""#]);
-        run(&server, &format!("export --from {at}/backup -"), 0, &[omits]);
-        run(&server, &format!("export --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
+        check(named.args(["export", "--skip-unsupported", "-"]).run(), 0, &[omits, r#""key":"k""#]);
+        run(&server, &format!("{export} --from {at}/backup -"), 0, &[omits]);
+        run(&server, &format!("{export} --format rdb {at}/rdb"), 0, &[omits, "lose their flags"]);
+        run(&server, &format!("recover {at}/backup"), 1, &[omits]);
         for (line, part) in [
             (format!("import {at}/lines"), ""),
-            (format!("recover {at}/backup"), "Consul's catalog"),
+            (format!("recover --skip-unsupported {at}/backup"), "Consul's catalog"),
         ] {
             redis(&server, "FLUSHALL");
             run(&server, &line, 0, &[part]);

@@ -95,14 +95,14 @@ fn every_type_survives_import_and_export_and_replaces_any_key() {
     setup.output("cli RPUSH string other");
     for text in [LINES.join("\n"), format!("[{}]", LINES.join(","))] {
         assert_eq!(setup.import(&text), "imported 6 pairs\n");
-        assert_eq!(setup.sorted("export -"), LINES);
+        assert_eq!(setup.sorted("export --keys-only -"), LINES);
     }
     setup.output("backup backup");
-    assert_eq!(setup.sorted("export --from backup -"), LINES);
+    assert_eq!(setup.sorted("export --keys-only --from backup -"), LINES);
     let persistent = LINES.map(|line| {
         line.replace(",4102444800000", "").replace(r#","expires_at_ms":4102444800000"#, "")
     });
-    assert_eq!(setup.sorted("export --no-expiry -"), persistent);
+    assert_eq!(setup.sorted("export --keys-only --no-expiry -"), persistent);
 }
 
 #[test]
@@ -112,7 +112,10 @@ fn fields_that_expired_after_a_backup_are_not_exported_from_it() {
     setup.output("cli HPEXPIRE hash 1500 FIELDS 1 short");
     setup.output("backup backup");
     until("the field expires", || (setup.output("cli HLEN hash") == "VALUE 1\n").then_some(()));
-    assert_eq!(setup.sorted("export --from backup -"), [r#"{"key":"hash","hash":[["long","2"]]}"#]);
+    assert_eq!(
+        setup.sorted("export --keys-only --from backup -"),
+        [r#"{"key":"hash","hash":[["long","2"]]}"#]
+    );
 }
 
 #[test]
@@ -188,9 +191,9 @@ fn makes_backups_until(version: u8, readable: &str, unreadable: &str) {
     let Ok(Reply::SnapshotPart { bytes, .. }) = reply else { panic!("{reply:?}") };
     assert_eq!(bytes[CLUSTER_VERSION_AT..][..2], [version, 0]);
     fs::write(setup.directory.path().join("backup"), bytes).unwrap();
-    let exported = setup.sorted("export --include-leased --from backup -");
+    let exported = setup.sorted("export --keys-only --include-leased --from backup -");
     assert!(exported.len() >= 2, "{exported:?}");
-    assert_eq!(exported, setup.sorted("export --include-leased -"));
+    assert_eq!(exported, setup.sorted("export --keys-only --include-leased -"));
 
     setup.output(unreadable);
     std::assert_matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. });
@@ -246,10 +249,10 @@ fn large_arrays_are_changed_in_place_and_replayed() {
             assert_eq!(client.next().trim_end(), format!(":{count}"), "{prefix}{command}");
         }
     }
-    let before = setup.output("export -");
+    let before = setup.output("export --keys-only -");
     setup.server.kill();
     setup.server.start_again();
-    assert_eq!(setup.output("export -"), before);
+    assert_eq!(setup.output("export --keys-only -"), before);
 }
 
 mod previous_release {
@@ -308,7 +311,7 @@ fn a_released_entry_has_no_consumer_after_an_import() {
     );
     let setup = Setup::new(&[]);
     assert_eq!(setup.import(line), "imported 1 pairs\n");
-    assert_eq!(setup.output("export -"), line);
+    assert_eq!(setup.output("export --keys-only -"), line);
 }
 
 mod slow {
@@ -318,7 +321,7 @@ mod slow {
     fn a_large_collection_takes_several_lines_and_may_exceed_the_value_limit() {
         let (source, target) = (Setup::new(&[]), Setup::new(&["--value-bytes-max", "4096"]));
         let elements = push_large_list(&connect(source.server.address()));
-        let text = source.output("export -");
+        let text = source.output("export --keys-only -");
         assert!(text.lines().count() > 2);
         let (_, without_first) = text.split_once('\n').unwrap();
         assert!(target.import(without_first).contains("does not continue the previous line"));
@@ -371,7 +374,7 @@ mod slow {
         assert!(output.status.success(), "{output:?}");
         cluster.start_node(id);
         cluster.wait_until_applied(&[1, 2, 3]);
-        let export = run(&data, cluster.address(id), "export -").stdout;
+        let export = run(&data, cluster.address(id), "export --keys-only -").stdout;
         let lines = serde_json::Deserializer::from_slice(&export).into_iter::<serde_json::Value>();
         let exported = lines.flat_map(|line| line.unwrap()["list"].as_array().unwrap().clone());
         assert!(exported.map(|element| element.as_str().unwrap().as_bytes().to_vec()).eq(elements));

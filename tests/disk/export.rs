@@ -27,13 +27,14 @@ fn run(server: &Server, line: &str) -> Output {
     command.args(line.split(' ')).run()
 }
 
-/// Returns the sorted lines of a command that succeeds.
+/// Returns the sorted lines of a command that succeeds, without the first and last of an export.
 #[track_caller]
 fn lines(server: &Server, line: &str) -> Vec<String> {
     let output = run(server, line);
     assert!(output.status.success(), "{line}: {output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    lines.retain(|line| !line.starts_with(r#"{"export":"#));
     lines.sort();
     lines
 }
@@ -67,16 +68,20 @@ fn an_export_equals_the_state_and_an_import_restores_it() {
     let backup = file(&directory, "backup");
     lines(&server, &format!("backup {backup}"));
     for export in ["export".to_owned(), format!("export --from {backup}")] {
+        let refused = run(&server, &format!("{export} -"));
+        let error = String::from_utf8(refused.stderr).unwrap();
+        assert!(!refused.status.success() && error.contains("omits 1 lock"), "{error}");
+        let leased = lines(&server, &format!("{export} --include-leased -"));
+        let export = format!("{export} --skip-unsupported");
         assert_eq!(lines(&server, &format!("{export} -")), expected);
         let without = lines(&server, &format!("{export} --no-expiry -"));
         assert_eq!(without[0], r#"{"key":"moved","value":"0","database":3}"#);
-        let leased = lines(&server, &format!("{export} --include-leased -"));
         let lock = r#"{"key":"job","value":"me","database":3,"expires_at_ms":"#;
         assert!(leased[0].starts_with(lock) && leased[1..] == expected, "{leased:?}");
     }
 
     let (other, exported) = (Server::start(&[]), file(&directory, "export"));
-    lines(&server, &format!("export {exported}"));
+    lines(&server, &format!("export --skip-unsupported {exported}"));
     assert_eq!(lines(&other, &format!("import {exported}")), ["imported 2 pairs"]);
     assert_eq!(lines(&other, "export -"), expected);
 }
@@ -103,26 +108,67 @@ fn an_import_sets_expiry_times_in_the_order_of_its_lines() {
         {"key":"too late","value":"v","ttl":1e30}"#;
     fs::write(&path, text).unwrap();
     let error = String::from_utf8(run(&server, &format!("import {path}")).stderr).unwrap();
-    assert!(error.contains("import:6: ") && error.contains("5 pairs are stored"), "{error}");
-    assert_eq!(ask(&mut redis, "EXISTS past"), ":0 ");
+    assert!(error.contains("import:6: ") && error.contains("4 pairs are stored"), "{error}");
+    assert_eq!(ask(&mut redis, "GET past"), "$5 first ");
     assert_eq!(ask(&mut redis, "TTL persistent"), ":-1 ");
     let ttl: u32 = ask(&mut redis, "TTL relative").trim_matches([':', ' ']).parse().unwrap();
     assert!((1..=3600).contains(&ttl));
 }
 
 #[test]
-fn an_expired_pair_does_not_count_as_imported() {
+fn an_expired_pair_is_skipped() {
     let server = Server::start(&[]);
-    let expired = r#"{"key":"seconds","value":"v","expires_at_ms":1900000000}"#;
-    let both = format!("{expired}\n{}", r#"{"key":"k","value":"v","ttl":3600}"#);
-    for (flags, text, summary) in [
-        ("", expired, "imported 0 pairs\n"),
-        ("", &both, "imported 1 pairs\n"),
-        (" --dry-run", &both, "would import 1 pairs\n"),
+    ask(&mut Resp::connect(server.address()), "SET k live");
+    for expired in [
+        r#"{"key":"k","value":"v","expires_at":1000000000}"#,
+        r#"{"key":"k","hash":[["f","v",1]]}"#,
+        r#"{"key":"k","offset":0,"hash":[["f","",1]]} {"key":"k","offset":1,"hash":[["g","",1]]}"#,
+        r#"{"key":"k","stream":[{"last_id":"1-0"}],"expires_at_ms":1}"#,
     ] {
-        let output = import(&server, flags, text);
-        assert!(output.starts_with(summary) && output.contains("1 pair had already"), "{output}");
+        for (flags, verb) in [("", "imported"), (" --dry-run", "would import")] {
+            let output = import(&server, flags, &expired.replace("} {", "}\n{"));
+            assert_eq!(output, format!("{verb} 0 pairs; 1 pair had expired\n"));
+        }
+        assert_eq!(lines(&server, "export -"), [r#"{"key":"k","value":"live"}"#]);
     }
+}
+
+#[test]
+fn an_export_that_is_cut_off_anywhere_needs_a_flag() {
+    let server = Server::start(&[]);
+    ask(&mut Resp::connect(server.address()), "MSET a 1 b 2");
+    let text = String::from_utf8(run(&server, "export -").stdout).unwrap();
+    assert_eq!(import(&server, "", &text.repeat(2)), "imported 4 pairs\n");
+    let ends = Vec::from_iter(text.match_indices('\n').map(|(at, _)| at + 1));
+    for (cut, pairs) in [
+        (&text[..ends[0]], 0),
+        (&text[..ends[1] + 5], 1),
+        (&text[..ends[2]], 2),
+        (&text[ends[1]..], 1),
+        (&[&text[..ends[1]], &text].concat(), 3),
+    ] {
+        assert!(import(&server, "", cut).contains("use --allow-truncated"), "{cut}");
+        let output = import(&server, " --allow-truncated", cut);
+        assert!(output.starts_with(&format!("imported {pairs} pairs")), "{cut}: {output}");
+    }
+    assert!(!run(&server, "import -").status.success());
+    // Release 0.1.5 exports an empty store as an empty file.
+    assert!(import(&server, "", "").starts_with("imported 0 pairs"));
+}
+
+#[test]
+fn an_export_has_the_functions_and_names_the_users() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let mut redis = Resp::connect(source.address());
+    let code = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+    redis.ask(&["FUNCTION", "LOAD", code]);
+    ask(&mut redis, "ACL SETUSER ada on nopass");
+    let output = run(&source, "export -");
+    assert!(String::from_utf8(output.stderr).unwrap().contains("omits users"));
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(import(&target, "", &text).starts_with("imported 0 pairs, 1 function library\n"));
+    assert_eq!(ask(&mut Resp::connect(target.address()), "FCALL f 0"), ":7 ");
+    assert!(import(&target, " --keep-existing", &text).contains("kept 1 existing function"));
 }
 
 #[test]
@@ -166,7 +212,7 @@ fn every_member_exports_all_acknowledged_writes() {
     let client = Client::connect(servers.split(','), Options::default()).unwrap();
     for (count, address) in servers.split(',').enumerate() {
         client.set(address, "v").unwrap();
-        let output = kvorum().args(["export", "--servers", address, "-"]).run();
+        let output = kvorum().args(["export", "--keys-only", "--servers", address, "-"]).run();
         assert_eq!(
             String::from_utf8_lossy(&output.stdout).lines().count(),
             count + 1,
@@ -194,7 +240,7 @@ fn exports_and_backups_have_their_own_permissions() {
     ];
     for (n, (rules, may_export, may_back_up)) in cases.into_iter().enumerate() {
         ask(&mut redis, &format!("ACL SETUSER u{n} on nopass {rules}"));
-        let export = run(&server, &format!("export --user u{n} -"));
+        let export = run(&server, &format!("export --keys-only --user u{n} -"));
         let expected = if may_export { "{\"key\":\"k\",\"value\":\"v\"}\n" } else { "" };
         assert_eq!(String::from_utf8_lossy(&export.stdout), expected, "{rules}: {export:?}");
         let backup =
@@ -231,7 +277,8 @@ fn the_previous_command_line_receives_a_snapshot_that_it_can_parse() {
     assert_eq!(snapshot[CLUSTER_VERSION_AT..][..2], [3, 0]);
     let path = file(&directory, "backup");
     fs::write(&path, snapshot).unwrap();
-    assert!(lines(&server, &format!("export --from {path} -")) == lines(&server, "export -"));
+    let export = "export --skip-unsupported -";
+    assert!(lines(&server, &format!("{export} --from {path}")) == lines(&server, export));
 }
 
 #[test]
@@ -315,10 +362,12 @@ fn collections_without_a_total_are_imported_in_the_order_of_their_lines() {
         {"key":"hash","offset":0,"hash":[["a","1",1]],"database":2,"expires_at_ms":4102444800000}
         {"key":"hash","offset":1,"hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#;
     let output = import(&server, "", text);
-    assert!(output.starts_with("imported 6 pairs\nkvorum: warning: 1 pair had"), "{output}");
+    assert!(output == "imported 5 pairs; 2 pairs had expired\n", "{output}");
     let expected = [
         r#"{"key":"between","value":"v"}"#,
+        r#"{"key":"expired","value":"1"}"#,
         r#"{"key":"hash","hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#,
+        r#"{"key":"lapsed","value":"1"}"#,
         r#"{"key":"list","list":["a","b"]}"#,
         r#"{"key":"replaced","value":"v"}"#,
     ];
@@ -430,7 +479,7 @@ mod slow {
         let (source, target) = (Server::start(&[]), Server::start(&[]));
         let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
         (0..40).for_each(|n| drop(ask(&mut redis, &format!("HSET large {n} {value}"))));
-        let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+        let text = String::from_utf8(run(&source, "export --keys-only -").stdout).unwrap();
         assert!(text.lines().all(|line| line.contains(r#","total":40,"#)));
         let (cut, _) = text.trim_end().rsplit_once('\n').unwrap();
         assert!(import(&target, "", cut).contains(" of 40 elements"));
@@ -450,8 +499,11 @@ mod slow {
             "XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 3 STREAMS s >; XDEL s 2-0",
         );
         let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
-        assert!(text.lines().count() > 1);
-        assert_eq!(import(&target, "", &text), "imported 1 pairs\n");
+        assert!(text.lines().count() > 3);
+        let mut child = Process::start(kvorum().args(["import", "-u", target.address(), "-"]));
+        child.send(text.clone());
+        assert_eq!(child.output().status.code(), Some(1));
+        assert!(import(&target, " --skip-unsupported", &text).contains("lost 1 pending entry"));
         let mut copy = Resp::connect(target.address());
         assert!(ask(&mut copy, "XRANGE s - +") == ask(&mut redis, "XRANGE s - +"));
         ask(&mut redis, "XACK s g 2-0");

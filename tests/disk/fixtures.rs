@@ -36,7 +36,14 @@ impl Fixtures {
     pub fn assert_export(&self, address: &str, name: &str) {
         const LARGE: &str = r#""database":5"#;
         let expected = fs::read_to_string(self.path(name)).unwrap();
-        let export = output_of(kvorum().args(["export", "-u", address, "-"]));
+        let export = output_of(kvorum().args([
+            "export",
+            "--keys-only",
+            "--skip-unsupported",
+            "-u",
+            address,
+            "-",
+        ]));
         let is_whole = expected.contains(LARGE);
         let mut lines = Vec::from_iter(export.lines().filter(|it| is_whole || !it.contains(LARGE)));
         lines.sort_unstable();

@@ -73,7 +73,7 @@ fn hidden_keys_are_neither_exported_nor_counted() {
     let run = |line| run(directory.path(), line);
     let lines =
         "{\"key\":\"key:a\",\"value\":\"group 1\"}\n{\"key\":\"key:b\",\"value\":\"group 2\"}\n";
-    assert_eq!(run("export --from backup -"), (0, lines.to_owned()));
+    assert_eq!(run("export --keys-only --from backup -"), (0, lines.to_owned()));
     let (_, rdb) = run("export --from backup --format rdb -");
     for (text, count) in [("key:", 2), ("key:a\x07group 1", 1), ("key:b\x07group 2", 1)] {
         assert_eq!(rdb.matches(text).count(), count, "{rdb:?}");
@@ -83,7 +83,8 @@ fn hidden_keys_are_neither_exported_nor_counted() {
     assert!(summary.contains(" group=1 slots=16383\n") && summary.ends_with(" group=2 slots=1\n"));
 
     fs::write(directory.path().join("part"), snapshot_of(2, true)).unwrap();
-    let (_, part) = run("export --from part -");
+    assert_eq!(run("export --from part -").0, 1);
+    let (_, part) = run("export --allow-partial --from part -");
     assert!(!part.contains("key:a") && part.contains("only the keys of group 2"), "{part}");
 }
 
@@ -99,7 +100,7 @@ fn a_backup_that_is_damaged_or_owns_a_slot_twice_is_rejected() {
         (flipped(last_chunk + 40), &format!("corrupt at offset {last_chunk}")),
     ] {
         let directory = directory_with(&backup);
-        for line in ["snapshot verify backup", "export --from backup -"] {
+        for line in ["snapshot verify backup", "export --keys-only --from backup -"] {
             let (code, output) = run(directory.path(), line);
             assert!(code == 1 && output.contains(expected), "{output}");
             assert_eq!(output.lines().count(), 1, "{output}");

@@ -77,7 +77,7 @@ mod slow {
         {
             let export = server::kvorum().args(["export", "-"]).args(source).run();
             let warning = String::from_utf8_lossy(&export.stderr);
-            assert!(export.status.success() && warning.contains("omits the etcd"), "{warning}");
+            assert!(!export.status.success() && warning.contains("omits the etcd"), "{warning}");
         }
         let mut restored = Kvorum::prepare(1, &[]);
         restored.cluster.restore(server::kvorum(), &file, &[]);

@@ -112,7 +112,7 @@ fn only_a_complete_copy_is_a_success() {
     let dump = "key=a exp=9 size=61|key=b exp=9 size=61|key=c exp=9 size=61";
     let items = "VA 1 f0 t3600|a|EN|VA 1 f0 t0|c";
     let source = mock(&format!("BUSY|{dump}|END|{items}|STAT total_items 2|END|"));
-    let text = import(&target, &source, 0, "imported 1 key; skipped 2 expired or removed");
+    let text = import(&target, &source, 1, "imported 1 key; skipped 2 expired or removed");
     assert!(text.contains("is busy") && text.contains("took writes"), "{text}");
 
     let sources = ["-X", "-ono_lru_crawler", "-Bbinary"].map(|flag| memcached(&[flag]));

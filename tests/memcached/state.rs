@@ -162,7 +162,7 @@ mod slow {
         let source = cluster.node(second);
         run(source, directory, "backup backup");
         run(source, directory, "export lines");
-        let warning = run(source, directory, "export --format rdb dump.rdb");
+        let warning = run(source, directory, "export --format rdb --skip-unsupported dump.rdb");
         assert!(warning.contains("lose their flags") && warning.contains("3 keys"), "{warning}");
         ask(&mut connect(second), &["set a 0 0 1|y"; 20].join("|"));
         run(source, directory, "restore backup --data restored");

@@ -32,7 +32,7 @@ fn assert_replays(fixture: &str, expected: &str) {
     let data = tempfile::tempdir().unwrap();
     copy_fixture(fixture, data.path());
     let server = Server::start_in(data.path(), &[]);
-    let export = kvorum().args(["export", "--servers", server.address(), "-"]).run();
+    let export = kvorum().args(["export", "--keys-only", "--servers", server.address(), "-"]).run();
     let export = String::from_utf8(export.stdout).unwrap();
     let mut lines: Vec<&str> = export.lines().collect();
     lines.sort_unstable();

@@ -25,7 +25,10 @@ impl Redis {
     pub fn start_program(program: &str, options: &[&str]) -> Redis {
         let address: SocketAddr = free_address().parse().expect("an address");
         let mut command = Command::new(program);
-        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
+        // Redis takes the file that it may rewrite only as its first argument.
+        let (file, options): (Vec<&str>, Vec<&str>) =
+            options.iter().partition(|option| option.ends_with("/writable.conf"));
+        command.args(file).args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
         // The directory of the test binary has no `dump.rdb` that Redis would load.
         let test = std::env::current_exe().expect("the test binary has a path");
         command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(test.with_file_name(""));

@@ -2,49 +2,40 @@
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use kvorum_bucket::{Address, Upload};
-use kvorum_client::{Connection, Reply, RequestId, Value};
-use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
-use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
-use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
+use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 
 use super::export_rdb::{self, RedisVersion};
-use super::{STANDARD, refuse_url};
+use super::{STANDARD, export_json, omissions, refuse_url};
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
-use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal, stream};
+use crate::backup::{self, BackupError, stream};
 use crate::downloads::{Downloads, address_of};
 use crate::migrate::live::export::{self as following, FollowFlags};
 use crate::migrate::live::{self, remote::RemoteFlags};
 use crate::output::{Progress, warn};
-use crate::server_error::ServerError;
-use crate::servers::ClientFlags;
+use crate::servers::{ClientFlags, invalid};
 use crate::snapshot_file::FileOfDisk;
 
 /// The size of an export is unknown in advance. This gives parts of 64 MiB, and allows 625 GiB.
 const UPLOAD_BYTES_EXPECTED: u64 = 5000 * (64 << 20);
-
-const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
-pub(super) const OMITS_INDEXES: &str = "the file omits the search indexes; FT._DEFINITIONS returns \
-    their commands, and `kvorum backup` and `kvorum export --to` include them";
-pub(super) const OMITS_CONSUL: &str =
-    "an export omits Consul's catalog and sessions; `kvorum backup` includes them";
 
 /// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
 ///
 /// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
 /// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
 /// in "database", and an expiry time in "expires_at_ms". A Memcached item can have "flags" and
-/// "stale", and a Consul key "flags". Locks and other leased keys are omitted unless
-/// --include-leased is given. The etcd keyspace, and Consul's catalog and sessions, are always
-/// omitted.
+/// "stale", and a Consul key "flags". Lines without a key have the function libraries and the
+/// search indexes, and mark the start and the end, so that `kvorum import` detects a truncation.
 ///
-/// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
-/// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
+/// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load.
+///
+/// The export fails if it would omit or change data, unless a flag accepts that. No format has
+/// leases, the etcd keyspace, or Consul's catalog and sessions. Users are never exported.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportFlags {
     #[command(flatten)]
@@ -53,6 +44,8 @@ pub(crate) struct ExportFlags {
     #[arg(long, value_enum, default_value = "json")]
     format: Format,
     /// With --format rdb, the oldest release that must load the file [default: 7.0]
+    ///
+    /// Naming a release accepts the loss of the field TTLs and idempotent IDs that it lacks.
     #[arg(long, value_enum, value_name = "VERSION")]
     pub(super) redis_version: Option<RedisVersion>,
     /// Read the keys from this backup or snapshot instead of a server
@@ -64,7 +57,13 @@ pub(crate) struct ExportFlags {
     /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
     pub(super) no_expiry: bool,
-    /// With --format rdb or --to, leave out the types that the destination cannot store
+    /// Write only the JSON lines that have a key, for other programs and releases before 0.1.6
+    #[arg(long, conflicts_with_all = ["to", "finish"])]
+    pub(super) keys_only: bool,
+    /// Accept a backup of only one group, or groups whose function libraries differ
+    #[arg(long, conflicts_with = "finish")]
+    pub(super) allow_partial: bool,
+    /// List and leave out the data that the format or the destination cannot store
     #[arg(long, conflicts_with = "finish")]
     pub(crate) skip_unsupported: bool,
     /// The file or s3://BUCKET/KEY to write, which must not exist; - for standard output
@@ -105,6 +104,9 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Error> {
         let kind = clap::error::ErrorKind::ArgumentConflict;
         return Err(Error::Usage(clap::Error::raw(kind, "--redis-version needs --format rdb")));
     }
+    if flags.format == Format::Rdb && flags.keys_only {
+        return Err(Error::Usage(invalid("--keys-only", "it needs --format json")));
+    }
     if let Some(address) = address_of(path)? {
         return stream::upload(path, &address, |upload| {
             upload.expect(UPLOAD_BYTES_EXPECTED);
@@ -123,140 +125,12 @@ fn write(flags: &ExportFlags, path: &Path, sink: Sink) -> Result<(), Error> {
     match flags.format {
         Format::Json if path.extension().is_some_and(|extension| extension == "rdb") => {
             warn(format_args!("writing JSON to {}; see --format rdb", path.display()));
-            export_json(flags, &mut output)
+            export_json::export(flags, &mut output)
         }
-        Format::Json => export_json(flags, &mut output),
+        Format::Json => export_json::export(flags, &mut output),
         Format::Rdb => export_rdb::export(flags, &mut output),
     }?;
     output.finish()
-}
-
-fn export_json(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
-    let options = ExportOptions {
-        includes_leased: flags.include_leased,
-        omits_expiry: flags.no_expiry,
-        includes_totals: true,
-    };
-    if flags.from.is_some() {
-        return convert(Snapshot::open(flags, None)?, options, output);
-    }
-    flags.client.servers_of_group().map_err(BackupError::Client)?;
-    let source = backup::first_of_flags(&flags.client, |mut connection| {
-        let is_whole = groups::map_of_groups(&mut connection, &flags.client)?.is_none();
-        is_whole.then(|| begin(connection, options)).transpose()
-    })?;
-    match source {
-        Some(Source::Server(connection)) => download(connection, &flags.client, output),
-        Some(Source::Snapshot { refusal }) => {
-            convert(Snapshot::open(flags, refusal)?, options, output)
-        }
-        None => export_groups(flags, options, output),
-    }
-}
-
-/// Exports the groups one after another, and fails unless each has exactly the slots that the
-/// root's map had for it at the start.
-fn export_groups(
-    flags: &ExportFlags,
-    options: ExportOptions,
-    output: &mut Output,
-) -> Result<(), Error> {
-    let (_held, expected) = groups::hold(&flags.client)?;
-    let owners = expected.groups.iter().filter(|it| !expected.slots_of(it.number).is_empty());
-    for (at, group) in owners.enumerate() {
-        let (store, slots) = (expected.store, expected.slots_of(group.number));
-        // Every move raises an epoch, so equal claims before and after are those of the snapshot.
-        let source = groups::first_of_group(&flags.client, store, group, |connection, before| {
-            let mut source = begin(connection, options)?;
-            if before.slots_of(group.number) != slots {
-                return Ok(None);
-            }
-            if let Source::Server(connection) = &mut source {
-                let after = groups::map_of_groups(connection, &flags.client)?;
-                return Ok(after.filter(|after| after.claims == before.claims).map(|_| source));
-            }
-            Ok(Some(source))
-        })?;
-        match source.ok_or(BackupError::Moving)? {
-            Source::Server(connection) => download(connection, &flags.client, output)?,
-            Source::Snapshot { refusal } if at == 0 => {
-                return convert(Snapshot::open(flags, refusal)?, options, output);
-            }
-            // The group has yet to receive a change of the user.
-            Source::Snapshot { refusal } => {
-                return Err(BackupError::Denied(refusal.unwrap_or_default()).into());
-            }
-        }
-    }
-    Ok(())
-}
-
-enum Source {
-    /// The server has begun an export on this connection.
-    Server(Box<Connection>),
-    /// The server has no `EXPORT` or denies it. A user who may make a backup can export from that.
-    Snapshot { refusal: Option<String> },
-}
-
-fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, ServerError> {
-    let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
-    let mut scratch = Vec::new();
-    let request = ExportCommand::Begin(options).request(&mut scratch);
-    let reply = connection.call(RequestHead::default(), &request, deadline);
-    match reply? {
-        Reply::Value { value, .. }
-            if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
-        {
-            Ok(Source::Snapshot { refusal: None })
-        }
-        // Servers before cluster version 6 do not know the option.
-        Reply::Error { code: ErrorCode::BadRequest, .. } if options.includes_totals => {
-            begin(connection, ExportOptions { includes_totals: false, ..options })
-        }
-        Reply::Error { code: ErrorCode::Denied, message } => {
-            let remedy = "an export needs read permission on all keys: %R~* +export";
-            Ok(Source::Snapshot { refusal: Some(format!("{message}; {remedy}")) })
-        }
-        reply => refusal(reply, |reply| matches!(reply, Reply::Number(_)).then_some(()))
-            .map(|()| Source::Server(Box::new(connection))),
-    }
-}
-
-fn download(
-    mut connection: Box<Connection>,
-    flags: &ClientFlags,
-    output: &mut Output,
-) -> Result<(), Error> {
-    let server = connection.address().to_owned();
-    let lost = |what| BackupError::Lost { server: server.clone(), what };
-    let mut scratch = Vec::new();
-    let next = ExportCommand::Next.request(&mut scratch);
-    let send = |connection: &mut Connection| -> Result<RequestId, BackupError> {
-        let sent = connection.send(RequestHead::default(), &next, flags.deadline());
-        sent.map_err(|error| lost(error.into()))
-    };
-    let mut pending = send(&mut connection)?;
-    loop {
-        // The server converts the following part while this one is transferred and written.
-        let id = std::mem::replace(&mut pending, send(&mut connection)?);
-        let reply = connection.receive_for(id, flags.deadline());
-        let part = refusal(reply.map_err(|error| lost(error.into()))?, |reply| {
-            let Reply::Value { value, .. } = reply else { return None };
-            Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
-        });
-        match part.map_err(lost)? {
-            Value::Bytes(lines) if lines.is_empty() => warn(OMITS_CONSUL),
-            Value::Bytes(lines) if lines == b"\n\n" => warn(OMITS_INDEXES),
-            Value::Bytes(lines) => output.write_lines(&lines)?,
-            _ => break,
-        }
-    }
-    // Only an empty export asks, because a user without `+info` would fill the ACL log.
-    let mut status = || connection.call(RequestHead::default(), &Request::Status, flags.deadline());
-    if output.pairs == 0 && matches!(status(), Ok(Reply::Status(line)) if line.contains(" etcd=")) {
-        warn(OMITS_ETCD);
-    }
-    Ok(())
 }
 
 /// A verified backup file.
@@ -275,7 +149,10 @@ impl Snapshot {
     /// failed download.
     pub(super) fn open(flags: &ExportFlags, refusal: Option<String>) -> Result<Snapshot, Error> {
         if let Some(from) = &flags.from {
-            return Snapshot::of_backup(from);
+            let backup = Snapshot::of_backup(from)?;
+            let maps = Vec::from_iter(backup.groups.iter().filter_map(|it| it.map.as_ref()));
+            omissions::groups(flags.allow_partial, &maps)?;
+            return Ok(backup);
         }
         let is_file = |path: &&Path| *path != Path::new(STANDARD) && !Address::is_one(path);
         let temporary = match flags.file.as_deref().filter(is_file) {
@@ -298,12 +175,6 @@ impl Snapshot {
         let file = FileOfDisk::open(path, &Downloads::temporary())?;
         // A damaged file produces no output.
         let groups = verify_backup(&*file.disk, &file.name)?;
-        if let [Verified { map: Some(map), .. }] = &groups[..]
-            && map.is_split()
-        {
-            let (path, group) = (path.display(), map.own);
-            warn(format_args!("{path} has only the keys of group {group} of a sharded store"));
-        }
         Ok(Snapshot { file, groups, now: Some(now), fetched: None })
     }
 
@@ -323,29 +194,6 @@ impl Snapshot {
     }
 }
 
-/// Exports a backup file.
-fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
-    if snapshot.groups.iter().any(|group| group.etcd.is_some()) {
-        warn(OMITS_ETCD);
-    }
-    if snapshot.groups.iter().any(|group| group.consul_records > 0) {
-        warn(OMITS_CONSUL);
-    }
-    let (now, mut lines) = (snapshot.now, Vec::new());
-    snapshot.each_group(|reader, _, release| {
-        let mut export = Export::new(reader, options, now)?;
-        release();
-        while export.append_next(&mut lines)? {
-            output.write_lines(&lines)?;
-            lines.clear();
-        }
-        if export.omits_indexes {
-            warn(OMITS_INDEXES);
-        }
-        Ok(())
-    })
-}
-
 /// The receiver of an export. A file or an object appears only when it is complete.
 enum Sink<'a> {
     Standard,
@@ -361,7 +209,7 @@ pub(super) struct Output<'a> {
 }
 
 impl Output<'_> {
-    fn write_lines(&mut self, lines: &[u8]) -> Result<(), Error> {
+    pub(super) fn write_lines(&mut self, lines: &[u8]) -> Result<(), Error> {
         self.write(lines, memchr::memchr_iter(b'\n', lines).count() as u64)
     }
 

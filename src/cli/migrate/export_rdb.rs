@@ -6,8 +6,10 @@ use kvorum_collections::Kind;
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{Dialect, Loss};
 use kvorum_formats::{Name, RdbWriter};
+use kvorum_migrate::redis::cause_of;
 
-use super::export::{ExportFlags, OMITS_INDEXES, Output};
+use super::export::{ExportFlags, Output};
+use super::omissions;
 use super::values::{Exported, each_value};
 use crate::Error;
 use crate::output::{counted, warn};
@@ -57,7 +59,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     let indexes = each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => writer.function(code),
-            Exported::Key { database, name, expires_at, value, .. } => {
+            Exported::Key { database, name, expires_at, value, flags: bits } => {
                 let kind = if let Value::Collection(it) = value { Some(it.kind()) } else { None };
                 // A server without the module refuses the whole file.
                 let loss = match (kind, version) {
@@ -69,24 +71,18 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                     (Some(Kind::Bloom), _) if !matches!(version, Redis7_4 | Redis8_8) => {
                         Some(Loss::Filters)
                     }
-                    _ => writer.key(database, name, expires_at, value),
+                    _ => writer
+                        .key(database, name, expires_at, value)
+                        .or((bits != 0).then_some(Loss::Flags)),
                 };
                 let is_omitted =
                     matches!(loss, Some(Loss::Arrays | Loss::Documents | Loss::Filters));
-                if is_omitted && !flags.skip_unsupported {
-                    let (cause, version) = match loss {
-                        Some(Loss::Arrays) => ("an array, which needs Redis 8.8", "8.8"),
-                        Some(Loss::Documents) => {
-                            ("a JSON document, which needs a module", "7.4 or valkey-8")
-                        }
-                        _ => ("a Bloom filter, which needs Redis Stack or Redis 8", "7.4"),
-                    };
-                    let what = format!(
-                        "key {} of database {database} is {cause}; use --redis-version {version}, \
-                         or --skip-unsupported to export the rest",
-                        Name(name)
-                    );
-                    return Err(Error::Command(what.into()));
+                // The help of each version names the changes to its keys.
+                let is_chosen = flags.redis_version.is_some() && !is_omitted && bits == 0;
+                if let Some(loss) = loss.filter(|_| !is_chosen && !flags.skip_unsupported) {
+                    let (name, cause, advice) = (Name(name), cause_of(loss), advice(loss));
+                    let what = format_args!("key {name} of database {database}: {cause}{advice}");
+                    return omissions::unsupported(false, what);
                 }
                 if let Some(loss) = loss {
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;
@@ -101,7 +97,8 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
         Ok(())
     })?;
     if !indexes.is_empty() {
-        warn(OMITS_INDEXES);
+        let what = "an RDB file omits the search indexes, which JSON and --to include";
+        omissions::unsupported(flags.skip_unsupported, what)?;
     }
     if has_documents && matches!(version, Redis7_0) {
         warn(
@@ -111,14 +108,20 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     }
     for (loss, (count, name)) in losses {
         let (keys, name) = (counted(count, "key", "keys"), Name(&name));
-        let versions = match loss {
-            Loss::FieldTtls => "7.4 or valkey-9",
-            Loss::Documents => "7.4 or valkey-8",
-            Loss::Filters => "7.4",
-            Loss::DisputedLength => "8.8 or valkey-9",
-            Loss::Arrays | Loss::Flags | Loss::IdempotentIds => "8.8",
-        };
-        warn(format_args!("{keys}, such as {name}: {loss}; see --redis-version {versions}"));
+        warn(format_args!("{keys}, such as {name}: {loss}{}", advice(loss)));
     }
     output.write(&writer.finish(), keys)
+}
+
+/// Names the versions that avoid a loss, as the end of its description.
+fn advice(loss: Loss) -> String {
+    let versions = match loss {
+        Loss::FieldTtls => "7.4 or valkey-9",
+        Loss::Documents => "7.4 or valkey-8",
+        Loss::Filters => "7.4",
+        Loss::DisputedLength => "8.8 or valkey-9",
+        Loss::Arrays | Loss::IdempotentIds => "8.8",
+        Loss::Flags => return String::new(),
+    };
+    format!("; see --redis-version {versions}")
 }

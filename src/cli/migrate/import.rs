@@ -24,9 +24,9 @@ use crate::servers::{ClientFlags, invalid};
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
-/// the same names, unless --keep-existing is given. An AOF needs an empty target. A failure stops
-/// the import with exit code 1. A JSON pair that has already expired is not counted, but it still
-/// replaces, and so deletes, a key with its name.
+/// the same names, unless --keep-existing is given. An AOF needs an empty target. Expired keys
+/// are skipped. The exit code is 1 if data is known to be missing or changed, unless a flag accepts
+/// that.
 ///
 /// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
 /// then applies each write, while kvorum refuses other writes. --switch performs the cutover. The
@@ -58,9 +58,12 @@ pub(crate) struct ImportFlags {
     /// List and skip what kvorum cannot store, such as module types and databases above 15
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
-    /// Import an RDB file or an AOF that a crash has cut off, as far as it is whole
+    /// Import an RDB file, an AOF or an export that is cut off, as far as it is whole
     #[arg(long)]
     pub(crate) allow_truncated: bool,
+    /// Accept a source that takes writes during the copy, or that is only a part of the data
+    #[arg(long, conflicts_with_all = ["follow", "switch", "finish"])]
+    pub(crate) allow_partial: bool,
     /// Import even if the keys do not seem to fit in the server's --memory-max
     #[arg(long)]
     pub(crate) ignore_memory_max: bool,

@@ -10,7 +10,7 @@ use kvorum_migrate::file_import::{self, Event, Options, Summary};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
-use super::ImportFlags;
+use super::{ImportFlags, omissions};
 use crate::Error;
 use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::ClientError;
@@ -62,10 +62,10 @@ pub(super) fn import(
 ) -> Result<(), Error> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name.contains(".incr.aof") || name.contains(".base.") {
-        warn(format_args!(
-            "importing only {name}, which is one file of an appendonlydir; name the directory to \
-             import all"
-        ));
+        let what = format_args!(
+            "{name} is only one file of an appendonlydir; name the directory to import all"
+        );
+        omissions::partial(flags.allow_partial, what)?;
     }
     let mut target = match flags.client.client() {
         // A file can be checked before there is a cluster.
@@ -106,7 +106,8 @@ pub(super) fn import(
     let counts = target.as_ref().map(Target::counts).unwrap_or_default();
     summary.keys = summary.keys.saturating_sub(counts.kept_keys);
     summary.libraries = summary.libraries.saturating_sub(counts.kept_libraries);
-    writeln!(Stdout, "{}{}", describe(summary, flags.dry_run), kept(counts))
+    writeln!(Stdout, "{}{}", describe(summary, flags.dry_run), kept(counts))?;
+    omissions::pending_entries(flags.skip_unsupported, counts.lost_pending)
 }
 
 /// Returns the end of a result, such as `; kept 2 existing keys`.

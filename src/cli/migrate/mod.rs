@@ -4,11 +4,13 @@
 pub(super) mod config;
 mod destination;
 mod export;
+mod export_json;
 mod export_rdb;
 mod import;
 mod import_redis;
 mod json;
 pub(super) mod live;
+pub(super) mod omissions;
 mod recover;
 pub(super) mod values;
 

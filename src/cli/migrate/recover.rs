@@ -25,13 +25,14 @@ use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
-use kvorum_state::store::ColdItems;
+use kvorum_state::store::{ColdItems, EncodedItem};
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::disk::{DiskError, FileDisk};
-use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
+use kvorum_storage::snapshot::{Extras, Reader, Survey, Verified, verify_backup};
 use kvorum_storage::wal;
 
 use super::import_redis::kept;
+use super::omissions;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
 use crate::downloads::{Downloads, names_archive};
@@ -55,8 +56,8 @@ const KEY_OVERHEAD_BYTES: usize = 56;
 
 /// Copy keys from a backup, an archive or a data directory into a running cluster
 ///
-/// Adds the keys that are missing, with their expiry times, and keeps those that exist. Expired and
-/// leased keys are skipped. Without --key, --database and --functions, it selects all keys and all
+/// Adds the keys that are missing, with their expiry times, and keeps those that exist. Expired
+/// keys are skipped. Without --key, --database and --functions, it selects all keys and all
 /// function libraries. `kvorum wal find` prints the point before a command. --to-time covers all
 /// groups of a sharded store that are in the sources.
 #[derive(Debug, clap::Args)]
@@ -89,7 +90,11 @@ pub(crate) struct RecoverFlags {
     /// With --dry-run, also list the existing keys whose value differs from the source's
     #[arg(long, requires = "dry_run", conflicts_with = "overwrite")]
     compare: bool,
-    /// List and skip the keys and libraries that the cluster would reject
+    /// Accept sources that lack some groups of a sharded store
+    #[arg(long)]
+    allow_partial: bool,
+    /// List and skip what the cluster would reject, and what only a restore brings back: locks and
+    /// other leased keys, the etcd keyspace, and Consul's catalog
     #[arg(long)]
     skip_unsupported: bool,
     /// Recover even if the keys do not seem to fit in the server's --memory-max
@@ -105,6 +110,13 @@ pub(crate) struct RecoverFlags {
 impl RecoverFlags {
     fn has_filter(&self) -> bool {
         !self.patterns.is_empty() || !self.databases.is_empty()
+    }
+
+    /// Returns whether some groups may be missing. A rebuild sets aside only those that it affects.
+    fn allows_partial(&self) -> bool {
+        self.allow_partial
+            || self.at.cluster.is_some()
+            || self.sources.iter().all(|it| set_aside::is_one(it))
     }
 
     fn selects_libraries(&self) -> bool {
@@ -161,7 +173,8 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     if !indexes.is_empty() {
         line += " and the search indexes";
     }
-    writeln!(Stdout, "{line}{}", kept(counts))
+    writeln!(Stdout, "{line}{}", kept(counts))?;
+    omissions::pending_entries(flags.skip_unsupported, counts.lost_pending)
 }
 
 pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -184,13 +197,8 @@ enum Source {
 
 impl Source {
     fn open(flags: &RecoverFlags) -> Result<Source, Error> {
-        let warn_if_partial = |map: Option<&Map>| {
-            if let Some(Map { own, .. }) = map.filter(|map| map.is_split()) {
-                warn(format_args!(
-                    "the source has only the keys of group {own} of a sharded store"
-                ));
-            }
-        };
+        let check_single =
+            |map: Option<&Map>| omissions::groups(flags.allows_partial(), map.as_slice());
         kvorum_crash::install(false);
         let spill = Spill { resident_max: flags.resident_max, directory: Downloads::temporary().0 };
         flags.at.check(flags.at.goal())?;
@@ -199,7 +207,7 @@ impl Source {
                 let (history, first) = History::open(sources, goal, flags.at.cluster, spill)?;
                 let map = map_of(&first.remains);
                 if history.clusters.len() == 1 {
-                    warn_if_partial(map);
+                    check_single(map)?;
                     return Ok(Source::Point(Box::new(first.remains)));
                 }
                 for group in map.iter().flat_map(|map| &map.groups) {
@@ -209,11 +217,13 @@ impl Source {
                         } else {
                             String::new()
                         };
-                        warn(format_args!(
-                            "skipped group {}, whose log{at} is not in the sources; if it \
-                             has had a write since, add the archive of one of its members",
+                        let what = format_args!(
+                            "the log of group {}{at} is not in the sources, so its keys are \
+                             skipped; if it has had a write since, add the archive of one of its \
+                             members",
                             group.number
-                        ));
+                        );
+                        omissions::partial(flags.allows_partial(), what)?;
                     }
                 }
                 Ok(Source::Groups(history))
@@ -234,7 +244,7 @@ impl Source {
                 };
                 let stopped = Stopped::read(only, &spill, &[], false)?;
                 stopped.print()?;
-                warn_if_partial(map_of(&stopped.remains));
+                check_single(map_of(&stopped.remains))?;
                 Ok(Source::Point(Box::new(stopped.remains)))
             }
             (None, [path]) if path.is_dir() || names_archive(path)? => {
@@ -250,7 +260,7 @@ impl Source {
                 let file = FileOfDisk::open(path, &spill.downloads())?;
                 let groups = verify_backup(&*file.disk, &file.name)?;
                 if let [only] = &groups[..] {
-                    warn_if_partial(only.map.as_ref());
+                    check_single(only.map.as_ref())?;
                 }
                 Ok(Source::Backup(file, groups))
             }
@@ -258,12 +268,22 @@ impl Source {
         }
     }
 
-    /// Visits the selected keys and all libraries, and returns the numbers of omitted items.
-    fn each_value(&mut self, flags: &RecoverFlags, visit: Visit<'_>) -> Result<Shared, Error> {
+    /// Visits the selected keys and all libraries, and returns what it has found beside them.
+    fn each_value(
+        &mut self,
+        flags: &RecoverFlags,
+        visit: Visit<'_>,
+    ) -> Result<(Shared, Extras), Error> {
         let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let now = u64::try_from(since_epoch.as_millis()).ok().map(LogTimeMs);
         let selects = |database, name: &[u8]| flags.selects(database, name);
-        let mut all = Shared::default();
+        let (mut all, mut survey) = (Shared::default(), Survey::default());
+        let mut add = |values: &mut Values<'_>, item: EncodedItem<'_>| {
+            if item.fields.lease.is_none() || values.is_selected(&item) {
+                survey.add(&item);
+            }
+            values.item(item)
+        };
         let mut walk = |remains: &mut SalvagedState| {
             let (head, store) = (&remains.head, &mut remains.state.store);
             let map = store.slots.record().map(|record| &record.map);
@@ -274,9 +294,9 @@ impl Source {
             while !is_last {
                 body.clear();
                 is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
-                each_item_in(&body, |item| values.item(item))?;
+                each_item_in(&body, |item| add(&mut values, item))?;
                 while let Some(items) = ColdItems::take(store) {
-                    each_item_in(&items.encode().map_err(failed)?, |item| values.item(item))?;
+                    each_item_in(&items.encode().map_err(failed)?, |item| add(&mut values, item))?;
                 }
             }
             drop(store.end_walk());
@@ -288,7 +308,7 @@ impl Source {
                     let reader = Reader::open_section(&*file.disk, &file.name, section)?;
                     let (head, map) = (reader.head(), map.as_ref());
                     let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
-                    each_item(reader, |item| values.item(item))?;
+                    each_item(reader, |item| add(&mut values, item))?;
                     values.finish_large()?;
                 }
             }
@@ -299,15 +319,19 @@ impl Source {
                 }
             }
             Source::Members { paths, spill, is_first } => {
+                let mut maps = Vec::new();
                 for path in paths {
                     let mut stopped = Stopped::read(path, spill, &[], false)?;
                     is_first.then(|| stopped.print()).transpose()?;
+                    maps.extend(map_of(&stopped.remains).cloned());
                     walk(&mut stopped.remains)?;
                 }
-                *is_first = false;
+                if std::mem::take(is_first) {
+                    omissions::groups(flags.allows_partial(), &Vec::from_iter(&maps))?;
+                }
             }
         }
-        Ok(all)
+        Ok((all, survey.extras(now.unwrap_or_default())))
     }
 }
 
@@ -500,7 +524,7 @@ fn plan(
     let (mut changes, mut libraries) = (Changes::new(flags, target.groups().clone()), Vec::new());
     let (mut has_match, mut has_other_libraries) = (false, false);
     let mut unmatched: Vec<_> = flags.patterns.iter().map(|it| it.as_bytes()).collect();
-    let mut omitted = source.each_value(flags, &mut |exported| {
+    let (mut omitted, extras) = source.each_value(flags, &mut |exported| {
         if matches!(exported, Exported::Function(_)) && !flags.selects_libraries() {
             has_other_libraries = true;
             return Ok(());
@@ -534,11 +558,12 @@ fn plan(
         libraries.iter().try_for_each(|name| changes.add_library(name))?;
     }
     let (counts, lookups) = changes.finish()?;
-    warn_of(flags, &omitted);
+    check_omissions(flags, &mut omitted, &extras)?;
     if (flags.has_filter() || flags.functions) && !std::mem::take(&mut omitted.indexes).is_empty() {
         warn("skipped the search indexes; recover without a selection includes them");
     }
-    check_selection(flags, has_match || !omitted.indexes.is_empty(), &unmatched, &omitted)?;
+    let skipped = omitted.expired + extras.leased;
+    check_selection(flags, has_match || !omitted.indexes.is_empty(), &unmatched, skipped)?;
     if !flags.ignore_memory_max {
         check_memory(&target, &lookups)?;
     }
@@ -550,12 +575,9 @@ fn check_selection(
     flags: &RecoverFlags,
     has_match: bool,
     unmatched: &[&[u8]],
-    omitted: &Shared,
+    skipped: u64,
 ) -> Result<(), Error> {
-    if (flags.has_filter() || flags.functions)
-        && !has_match
-        && omitted.expired + omitted.leased == 0
-    {
+    if (flags.has_filter() || flags.functions) && !has_match && skipped == 0 {
         let what = "nothing in the source matches the selection; check --key, --database and \
                     --functions, or list the source with --dry-run --overwrite alone";
         return Err(Error::Command(what.into()));
@@ -586,20 +608,17 @@ fn check_memory(target: &Target, lookups: &[Lookups]) -> Result<(), Error> {
     Ok(())
 }
 
-fn warn_of(flags: &RecoverFlags, omitted: &Shared) {
-    if omitted.expired > 0 {
-        warn(format_args!("skipped {}", counted(omitted.expired, "expired key", "expired keys")));
+/// Reports the selected data that is not recovered.
+fn check_omissions(flags: &RecoverFlags, all: &mut Shared, extras: &Extras) -> Result<(), Error> {
+    if all.expired > 0 {
+        warn(format_args!("skipped {}", counted(all.expired, "expired key", "expired keys")));
     }
-    if omitted.leased > 0 {
-        let keys = counted(omitted.leased, "lock or leased key", "locks or leased keys");
-        warn(format_args!("skipped {keys}"));
+    if flags.selects_libraries() {
+        all.check_libraries(flags.allow_partial)?;
     }
-    if omitted.consul > 0 && !flags.has_filter() {
-        warn("skipped Consul's catalog; kvorum restore recovers it in a new cluster");
-    }
-    if omitted.etcd > 0 && !flags.has_filter() {
-        warn("skipped the etcd keyspace; kvorum restore recovers it in a new cluster");
-    }
+    let of_keys = Extras { leased: extras.leased, ..Extras::default() };
+    let is_selection = flags.has_filter() || flags.functions;
+    omissions::extras(flags.skip_unsupported, if is_selection { &of_keys } else { extras })
 }
 
 pub(super) fn memory_bytes(name: &[u8], value: Value<'_>) -> u64 {

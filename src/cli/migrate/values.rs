@@ -6,21 +6,20 @@ use kvorum_collections::{Collection, CollectionRef, Element, Large};
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
-use kvorum_core::state::consul::is_registered;
 use kvorum_formats::Name;
 use kvorum_migrate::redis::Indexes;
-use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES, SETTINGS};
+use kvorum_protocol::limits::{FUNCTIONS, SETTINGS};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 use kvorum_state::metadata::StateMetadata;
-use kvorum_state::store::leases::id_of;
 use kvorum_state::store::search::Catalog;
 use kvorum_state::store::{EncodedItem, Form};
-use kvorum_storage::snapshot::{Chunk, Reader};
+use kvorum_storage::snapshot::{Chunk, Extras, Reader, Survey};
 
-use super::export::{ExportFlags, OMITS_CONSUL, Snapshot};
+use super::export::{ExportFlags, Snapshot};
+use super::omissions;
 use crate::Error;
-use crate::output::{counted, warn};
+use crate::output::warn;
 
 /// Something that Redis can store.
 pub(crate) enum Exported<'a> {
@@ -32,41 +31,31 @@ pub(crate) enum Exported<'a> {
 
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
 
-/// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
-/// the keys that it omits. It holds one large collection in memory at a time. Returns the indexes.
+/// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and reports
+/// the data that it omits. It holds one large collection in memory at a time. Returns the indexes.
 pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<Indexes, Error> {
     let snapshot = Snapshot::open(flags, None)?;
     let (now, mut all) = (snapshot.now, Shared::default());
     snapshot.each_group(|reader, map, release| {
-        let (mut leases, mut flushes) = (HashMap::new(), HashMap::new());
-        // A lease or a scheduled flush can come after its keys in the file.
+        let mut survey = Survey::default();
         each_item(reader.reopen()?, |item| {
-            if flags.include_leased && item.fields.database == LEASES {
-                leases.extend(id_of(item.key).zip(item.fields.deadline));
-            }
-            flushes.extend(item.scheduled_flush());
+            survey.add(&item);
             Ok(())
         })?;
         release();
+        all.check_export(
+            flags,
+            &survey.extras(reader.head().end.time.max(now.unwrap_or_default())),
+        )?;
+        let leases = if flags.include_leased { survey.leases } else { HashMap::new() };
+        let flushes = survey.flushes;
         let values = Values::new(reader.head(), map, now, &|_, _| true, &mut all, &mut *visit);
         let mut values =
             Values { omits_expiry: flags.no_expiry, omits_stale: false, leases, flushes, ..values };
         each_item(reader, |item| values.item(item))?;
         values.finish_large()
     })?;
-    if all.leased > 0 {
-        let keys = counted(all.leased, "lock or leased key", "locks or leased keys");
-        warn(format_args!("omitted {keys}, because Redis has no leases; see --include-leased"));
-    }
-    if all.flagged > 0 {
-        warn(format_args!("{} ({})", rdb::Loss::Flags, counted(all.flagged, "key", "keys")));
-    }
-    if all.consul > 0 {
-        warn(OMITS_CONSUL);
-    }
-    if all.etcd > 0 {
-        warn("omitted the data of the etcd API, which Redis cannot represent");
-    }
+    all.check_libraries(flags.allow_partial)?;
     Ok(all.indexes)
 }
 
@@ -103,13 +92,48 @@ pub(super) struct Shared {
     /// The code of the exported libraries, by key. Each group has its own copies.
     libraries: HashMap<Vec<u8>, Vec<u8>>,
     pub(super) indexes: Indexes,
-    /// The numbers of omitted items.
-    pub(super) leased: u64,
+    /// The first line of a library for which two groups have different code.
+    disputed_library: Option<Vec<u8>>,
+    has_named_users: bool,
+    /// The number of keys that are omitted, because they have expired.
     pub(super) expired: u64,
-    pub(super) etcd: u64,
-    pub(super) consul: u64,
-    /// The number of strings with Memcached or Consul flags.
-    flagged: u64,
+}
+
+impl Shared {
+    /// Reports the extras of a group that no export has.
+    pub(super) fn check_export(
+        &mut self,
+        flags: &ExportFlags,
+        extras: &Extras,
+    ) -> Result<(), Error> {
+        if extras.users > 0 && !std::mem::replace(&mut self.has_named_users, true) {
+            warn("note: an export omits users; `kvorum backup` includes them");
+        }
+        let leased = if flags.include_leased { 0 } else { extras.leased };
+        omissions::extras(flags.skip_unsupported, &Extras { leased, ..extras.clone() })
+    }
+
+    /// Returns whether no earlier group has a library with this key.
+    pub(super) fn add_library(&mut self, key: &[u8], code: &[u8]) -> bool {
+        let Some(exported) = self.libraries.get(key) else {
+            self.libraries.insert(key.to_vec(), code.to_vec());
+            return true;
+        };
+        if exported != code {
+            self.disputed_library = code.split(|byte| *byte == b'\n').next().map(Vec::from);
+        }
+        false
+    }
+
+    /// Reports a library whose code differs between the groups.
+    pub(super) fn check_libraries(&mut self, is_accepted: bool) -> Result<(), Error> {
+        let Some(header) = self.disputed_library.take() else { return Ok(()) };
+        let what = format_args!(
+            "the groups have different code for the library {}; only that of the first is copied",
+            Name(&header)
+        );
+        omissions::partial(is_accepted, what)
+    }
 }
 
 /// The export of one group.
@@ -169,14 +193,14 @@ impl<'a> Values<'a> {
         let place = if item.is_key() { self.place(&item) } else { None };
         match (fields.form, place) {
             _ if fields.database == FUNCTIONS && rdb::is_library_key(key) => {
-                return self.library(key, value);
+                let is_new = self.all.add_library(key, value);
+                return if is_new { (self.visit)(Exported::Function(value)) } else { Ok(()) };
             }
             _ if (fields.database, key) == (SETTINGS, Catalog::KEY) => {
                 self.all.indexes = Indexes::decode(value);
             }
             (Form::String, Some((database, expires_at))) => {
                 let (value, flags) = (Value::String(value), fields.attributes.unpack().flags);
-                self.all.flagged += u64::from(flags != 0);
                 return (self.visit)(Exported::Key {
                     database,
                     name: key,
@@ -204,36 +228,20 @@ impl<'a> Values<'a> {
         Ok(())
     }
 
-    /// Exports a library, unless an earlier group has one with its name.
-    fn library(&mut self, key: &[u8], code: &[u8]) -> Result<(), Error> {
-        let Some(exported) = self.all.libraries.get(key) else {
-            self.all.libraries.insert(key.to_vec(), code.to_vec());
-            return (self.visit)(Exported::Function(code));
-        };
-        if exported != code {
-            let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            warn(format_args!(
-                "the groups have different code for the library {}; exported that of the first",
-                Name(header)
-            ));
-        }
-        Ok(())
+    /// Returns whether an item is a selected key of this group.
+    pub(super) fn is_selected(&self, item: &EncodedItem<'_>) -> bool {
+        let database = self.metadata.database_at(item.fields.database);
+        database.is_some_and(|database| (self.selects)(database, item.key))
+            && self.slots.as_ref().is_none_or(|slots| slots.contains(hash_slot(item.key)))
     }
 
     /// Returns `None` for an item that is not exported as a key.
     fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
         let fields = &item.fields;
-        self.all.etcd += u64::from(fields.database == ETCD);
-        self.all.consul += u64::from(fields.database == CONSUL && is_registered(item.key));
-        let database = self.metadata.database_at(fields.database)?;
-        if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key)))
-            || !(self.selects)(database, item.key)
-        {
-            return None;
-        }
+        let database =
+            self.metadata.database_at(fields.database).filter(|_| self.is_selected(item))?;
         let lease_expiry = fields.lease.map(|id| self.leases.get(&id).copied());
         if lease_expiry == Some(None) {
-            self.all.leased += 1;
             return None;
         }
         let flush = self.flushes.get(&fields.database).copied();

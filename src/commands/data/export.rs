@@ -56,6 +56,8 @@ pub struct ExportOptions {
     pub omits_expiry: bool,
     /// `TOTALS`: write the number of elements on each line of a large collection.
     pub includes_totals: bool,
+    /// `EXTRAS`: return first what the snapshot has beside ordinary keys.
+    pub includes_extras: bool,
 }
 
 /// An `EXPORT` command. The node executes it outside the state machine, on a snapshot.
@@ -89,6 +91,7 @@ impl ExportCommand {
                 _ if is(word, "LEASED") => options.includes_leased = true,
                 _ if is(word, "NOEXPIRY") => options.omits_expiry = true,
                 _ if is(word, "TOTALS") => options.includes_totals = true,
+                _ if is(word, "EXTRAS") => options.includes_extras = true,
                 _ => return None,
             }
         }
@@ -104,6 +107,7 @@ impl ExportCommand {
                 words.extend(options.includes_leased.then_some(&b"LEASED"[..]));
                 words.extend(options.omits_expiry.then_some(&b"NOEXPIRY"[..]));
                 words.extend(options.includes_totals.then_some(&b"TOTALS"[..]));
+                words.extend(options.includes_extras.then_some(&b"EXTRAS"[..]));
             }
             ExportCommand::Next => words.push(b"NEXT"),
         }

@@ -16,7 +16,7 @@ use crate::input::{BUFFER_BYTES_MAX, Input};
 
 /// The fields that only kvorum has, apart from those of collections.
 const OWN_FIELDS: &str =
-    "key_base64 value_base64 database stale offset ttl ttl_ms expires_at expires_at_ms";
+    "export key_base64 value_base64 database stale offset ttl ttl_ms expires_at expires_at_ms";
 
 /// The origin of a JSON file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
 
-use crate::json::pair::{PAIR_BYTES_MAX, Pair, no_pair};
+use crate::json::pair::{Object, PAIR_BYTES_MAX, no_pair};
 
-type Take<'a> = &'a mut dyn FnMut(u64, Pair) -> bool;
+type Take<'a> = &'a mut dyn FnMut(u64, Object) -> bool;
 
 /// Why reading has ended early.
 pub enum Stop {
@@ -92,7 +92,7 @@ struct Taker<'a, 't> {
 }
 
 impl Taker<'_, '_> {
-    fn take<J: serde::de::Error>(&mut self, pair: Pair) -> Result<(), J> {
+    fn take<J: serde::de::Error>(&mut self, pair: Object) -> Result<(), J> {
         self.place.bytes_left.set(PAIR_BYTES_MAX);
         self.has_failed = !(self.take)(self.place.line.get(), pair);
         if self.has_failed { Err(J::custom("a pair was not stored")) } else { Ok(()) }
@@ -107,7 +107,7 @@ impl<'de> Visitor<'de> for &mut Taker<'_, '_> {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<(), M::Error> {
-        let pair = Pair::deserialize(MapAccessDeserializer::new(map))?;
+        let pair = Object::deserialize(MapAccessDeserializer::new(map))?;
         self.take(pair)
     }
 
@@ -127,7 +127,8 @@ mod tests {
     /// The keys with their lines, and why it ended.
     fn keys(text: &str) -> (String, Option<String>) {
         let mut keys = String::new();
-        let result = read_documents(&mut text.as_bytes(), 1, &mut |line, pair| {
+        let result = read_documents(&mut text.as_bytes(), 1, &mut |line, object| {
+            let Object::Pair(pair) = object else { panic!("not a pair") };
             keys += &format!("{}@{line} ", pair.key.escape_ascii());
             pair.value != Content::String(b"refused".into())
         });

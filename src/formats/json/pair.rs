@@ -10,7 +10,7 @@ use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::Value;
 
-use crate::json::part::{Part, unsigned};
+use crate::json::part::{Part, bytes, unsigned};
 
 /// The longest text that can be a pair: each byte of it as `\u0000`.
 pub const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
@@ -21,8 +21,11 @@ const NAME_CHARS_SHOWN: usize = 40;
 /// A later `expires_at` is past the year 5000, so it is a time in milliseconds by mistake.
 const UNIX_SECONDS_MAX: f64 = 1e11;
 
+/// An `expires_at_ms` in this range is in 1970 to 1973, so it is a time in seconds by mistake.
+const MISTAKEN_SECONDS: std::ops::Range<f64> = 1e9..UNIX_SECONDS_MAX;
+
 /// Parses a line, with or without its line ending. Returns an error message on failure.
-pub fn parse_pair(line: &[u8]) -> Result<Pair, String> {
+pub fn parse_object(line: &[u8]) -> Result<Object, String> {
     serde_json::from_slice(line.trim_ascii_end()).map_err(|error| no_pair(&error))
 }
 
@@ -34,6 +37,42 @@ pub fn no_pair(error: &serde_json::Error) -> String {
         what += "; the text is not UTF-8, so convert it with iconv";
     }
     format!(r#"expected an object such as {{"key":"k","value":"v"}}: {what}"#)
+}
+
+/// An object of an import.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Object {
+    /// A key.
+    Pair(Pair),
+    /// The first line of an export.
+    Begin,
+    /// The last line of a complete export.
+    End,
+    /// The code of a function library.
+    Function(Vec<u8>),
+    /// The words of an `FT.CREATE` or an `FT.ALIASADD`.
+    Search(Vec<Vec<u8>>),
+}
+
+impl Object {
+    /// Converts the only field of an object that is not a pair.
+    fn of_field(name: &str, value: &Value) -> Option<Object> {
+        match (name, value.as_str()) {
+            ("export", Some("begin")) => Some(Object::Begin),
+            ("export", Some("end")) => Some(Object::End),
+            ("function", _) => bytes(value).map(Object::Function),
+            ("search", _) => {
+                let words: Vec<_> = value.as_array()?.iter().map(bytes).collect::<Option<_>>()?;
+                let is_valid = match words.first()?.as_slice() {
+                    b"FT.CREATE" => words.len() > 3,
+                    b"FT.ALIASADD" => words.len() == 3,
+                    _ => false,
+                };
+                is_valid.then_some(Object::Search(words))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A key and its value.
@@ -77,6 +116,11 @@ pub enum Expiry {
 }
 
 impl Expiry {
+    /// Returns whether the key has expired by this Unix time in milliseconds.
+    pub fn has_passed(self, now_ms: u64) -> bool {
+        matches!(self, Expiry::At(ms) if ms <= now_ms.cast_signed())
+    }
+
     /// Calls `take` with the command that gives a key this expiry time.
     pub fn set(self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
         match self {
@@ -111,14 +155,18 @@ impl Expiry {
                 let ms = seconds.or_else(|| Some(date()?.as_millisecond().max(1)));
                 (ms.map(Expiry::At), r#"a Unix time in seconds, or "2030-01-31T12:00:00Z""#)
             }
-            _ => (scaled(1.0).map(Expiry::At), "a Unix time in milliseconds"),
+            _ => {
+                let is_seconds = value.as_f64().is_some_and(|it| MISTAKEN_SECONDS.contains(&it));
+                let expected = "a Unix time in milliseconds; expires_at takes seconds";
+                (scaled(1.0).filter(|_| !is_seconds).map(Expiry::At), expected)
+            }
         };
         expiry.map(Some).ok_or_else(|| format!("{name} must be {expected}"))
     }
 }
 
-impl<'de> Deserialize<'de> for Pair {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Pair, D::Error> {
+impl<'de> Deserialize<'de> for Object {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Object, D::Error> {
         from.deserialize_map(PairVisitor)
     }
 }
@@ -127,18 +175,25 @@ impl<'de> Deserialize<'de> for Pair {
 struct PairVisitor;
 
 impl<'de> Visitor<'de> for PairVisitor {
-    type Value = Pair;
+    type Value = Object;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with a key and a value")
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
-        let mut fields = Fields::default();
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Object, M::Error> {
+        let (mut fields, mut is_first) = (Fields::default(), true);
         while let Some(name) = map.next_key::<String>()? {
+            if is_first && matches!(&*name, "export" | "function" | "search") {
+                let object = Object::of_field(&name, &map.next_value()?);
+                let is_alone = map.next_key::<String>()?.is_none();
+                let what = format_args!("{name} is not as kvorum export writes it");
+                return object.filter(|_| is_alone).ok_or_else(|| M::Error::custom(what));
+            }
             fields.read(&name, &mut map)?;
+            is_first = false;
         }
-        fields.into_pair().map_err(M::Error::custom)
+        fields.into_pair().map(Object::Pair).map_err(M::Error::custom)
     }
 }
 
@@ -260,6 +315,11 @@ mod tests {
     use super::*;
     use kvorum_storage::snapshot::Line;
 
+    fn parse_pair(line: &[u8]) -> Result<Pair, String> {
+        let Object::Pair(pair) = parse_object(line)? else { panic!("not a pair") };
+        Ok(pair)
+    }
+
     #[test]
     fn text_stands_as_it_is_and_other_bytes_in_base64() {
         let line = |key: &[u8], value: &[u8]| {
@@ -312,6 +372,7 @@ mod tests {
             (r#""ttl_ms":"1s""#, "ttl_ms must be"),
             (r#""expires_at":1800000000000"#, "a Unix time in seconds"),
             (r#""expires_at":"2030-01-31 12:00""#, "a Unix time in seconds"),
+            (r#""expires_at_ms":1800000000"#, "expires_at takes seconds"),
             (r#""ttl":1,"expires_at_ms":1"#, "more than one expiry"),
         ] {
             assert!(parse(fields).unwrap_err().contains(expected), "{fields}");
@@ -326,6 +387,9 @@ mod tests {
             (b"\"k\"", "expected an object with a key"),
             (br#"{"key":"k"}"#, "missing value"),
             (br#"{"value":"v"}"#, "missing key"),
+            (br#"{"export":"middle"}"#, "export is not as"),
+            (br#"{"export":"end","key":"k"}"#, "export is not as"),
+            (br#"{"search":["FLUSHALL"]}"#, "search is not as"),
             (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
             (br#"{"key":"k","set":[],"flags":1}"#, "only a string can have flags"),
             (br#"{"key":"k","value":"v","flags":-1}"#, "a number of 64 bits"),

@@ -2,11 +2,11 @@
 
 use kvorum_client::Client;
 use kvorum_collections::Kind;
-use kvorum_formats::json::{Content, DeferredMetadata, Expiry, Pair, Part};
+use kvorum_formats::json::{Content, DeferredMetadata, EntryIds, Expiry, Pair, Part};
 
 use super::{Import, ImportError};
-use crate::Notify;
 use crate::target::{self, Staging};
+use crate::{Notify, unix_time_ms};
 
 /// A collection whose last line may be yet to come.
 pub(super) struct Open<'a> {
@@ -23,6 +23,17 @@ pub(super) struct Held {
     pub(super) key: Vec<u8>,
     pub(super) part: Part,
     pub(super) expiry: Option<Expiry>,
+}
+
+impl Held {
+    fn has_key_expired(&self) -> bool {
+        self.expiry.is_some_and(|it| it.has_passed(unix_time_ms()))
+    }
+
+    /// Returns whether storing the part could only delete an existing key.
+    fn has_expired(&self) -> bool {
+        self.has_key_expired() || self.part.has_expired(unix_time_ms())
+    }
 }
 
 impl Open<'_> {
@@ -75,6 +86,7 @@ impl<'a> Import<'a> {
 
     /// Stores the held part.
     fn upload(&mut self, open: Open<'a>, is_last: bool) -> Result<Upload<'a>, ImportError> {
+        let has_expired = open.held.has_expired();
         let Held { line, database, key, part, .. } = open.held;
         let mut upload = match open.upload {
             Some(upload) => upload,
@@ -90,6 +102,11 @@ impl<'a> Import<'a> {
                 )
             }
         };
+        if has_expired {
+            return Ok(upload);
+        }
+        upload.has_live_part = true;
+        upload.orphans += part.count_orphans(&mut upload.entry_ids);
         if !self.is_dry_run {
             upload.write(&part, is_last, self.notify).map_err(|what| self.stop_at(line, what))?;
         }
@@ -100,12 +117,13 @@ impl<'a> Import<'a> {
     pub(super) fn close(&mut self, open: Open<'a>) -> Result<(), ImportError> {
         let Held { line, ref part, expiry, .. } = open.held;
         if let Some(total) = part.total.filter(|total| part.end() < *total) {
-            let what = format!(
-                "the collection ends after {} of {total} elements; the input is cut off, so export \
-                 it again",
-                part.end()
-            );
-            return Err(self.stop_at(line, what));
+            let what = format!("the collection ends after {} of {total} elements", part.end());
+            return self.cut_off(Some(line), &what);
+        }
+        let has_live_part = open.upload.as_ref().is_some_and(|it| it.has_live_part);
+        if open.held.has_key_expired() || !has_live_part && open.held.has_expired() {
+            self.rest.expired += 1;
+            return Ok(());
         }
         // One transaction suffices for one part, unless its commands can fail, as a stream's can.
         if open.upload.is_none() && part.kind() != Kind::Stream {
@@ -113,9 +131,12 @@ impl<'a> Import<'a> {
             return self
                 .send(line, Pair { database, key, value: Content::Collection(part), expiry });
         }
-        let is_stored = self.is_dry_run
-            || self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
-        self.count_one(is_stored, expiry);
+        let upload = self.upload(open, true)?;
+        let orphans = upload.orphans;
+        let is_stored =
+            self.is_dry_run || upload.commit(expiry).map_err(|what| self.stop_at(line, what))?;
+        self.rest.lost_pending += if is_stored { orphans } else { 0 };
+        self.count_one(is_stored);
         Ok(())
     }
 }
@@ -124,6 +145,11 @@ impl<'a> Import<'a> {
 pub(super) struct Upload<'a> {
     upload: target::Upload<'a>,
     metadata: DeferredMetadata,
+    /// Whether a part had not expired.
+    has_live_part: bool,
+    entry_ids: EntryIds,
+    /// The number of pending entries without an entry.
+    orphans: u64,
 }
 
 impl<'a> Upload<'a> {
@@ -136,7 +162,8 @@ impl<'a> Upload<'a> {
     ) -> Upload<'a> {
         let upload = target::Upload::new(client, database, key, Staging::Unique, is_sharded);
         let upload = upload.keeping_existing(keeps_existing);
-        Upload { upload, metadata: DeferredMetadata::default() }
+        let (metadata, entry_ids) = Default::default();
+        Upload { upload, metadata, has_live_part: false, entry_ids, orphans: 0 }
     }
 
     /// Stores the next part. Returns an error message on failure.

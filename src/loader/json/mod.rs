@@ -16,14 +16,15 @@ use kvorum_client::{
     self as client, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value,
 };
 use kvorum_formats::json::{
-    Content, DeferredMetadata, Expiry, PAIR_BYTES_MAX, Pair, Stop, parse_pair, read_documents, utf8,
+    Content, DeferredMetadata, Expiry, Object, PAIR_BYTES_MAX, Pair, Stop, parse_object,
+    read_documents, utf8,
 };
 use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
-use kvorum_protocol::limits::KEY_BYTES_MAX;
+use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX};
 use kvorum_protocol::shards::parse_moved;
 
 use crate::groups::Groups;
-use crate::target::{Capacity, with_remedy};
+use crate::target::{Capacity, TargetError, with_remedy};
 use crate::{Notify, unix_time_ms};
 use collections::{Held, Open};
 use foreign::foreign_format;
@@ -37,6 +38,8 @@ const PIPELINED_BYTES_MAX: usize = 1 << 20;
 
 /// A batch is sent when its keys and values have this many bytes, or [`WRITES_IN_FLIGHT`] pairs.
 const BATCH_BYTES: usize = 256 << 10;
+
+const NO_END: &str = "the export lacks its last line";
 
 /// The reason that an import stopped.
 #[derive(Debug)]
@@ -86,27 +89,47 @@ pub struct Options {
     pub is_dry_run: bool,
     /// Whether a pair is skipped if its key exists.
     pub keeps_existing: bool,
+    /// Whether an export that is cut off is imported as far as it is whole.
+    pub allows_truncated: bool,
+}
+
+/// What an input has beside the pairs that are stored or kept.
+#[derive(Default)]
+pub struct Rest {
+    /// Whether the input has nothing but whitespace.
+    pub is_blank: bool,
+    /// The number of pairs that were skipped, because they had expired.
+    pub expired: u64,
+    /// The pending entries of streams that were dropped, because their entries are deleted.
+    pub lost_pending: u64,
+    /// The code of the function libraries, which the caller stores.
+    pub libraries: Vec<Vec<u8>>,
+    /// The commands that define search indexes, which the caller stores.
+    pub indexes: Vec<Vec<Vec<u8>>>,
 }
 
 /// The result of a complete import.
 pub struct Imported {
     /// The number of pairs that were stored.
     pub stored: u64,
-    /// How many of them had an expiry time in the past.
-    pub expired: u64,
     /// The number of pairs whose key existed.
     pub kept: u64,
+    /// All else.
+    pub rest: Rest,
     groups: Groups,
     capacity: Option<Capacity>,
+    written: [bool; DATABASES as usize],
 }
 
 impl Imported {
-    /// Warns if the store has evicted keys since the import began.
-    pub fn report_evictions(&self, notify: Notify<'_>) {
-        if let Some(capacity) = &self.capacity {
-            // The check cannot fail, because evictions are allowed.
-            _ = capacity.check_evictions(&self.groups, |_| true, true, |warning| notify(&warning));
-        }
+    /// Checks that the store has evicted no keys since the import began.
+    ///
+    /// # Errors
+    /// It has. If that `is_allowed`, it causes only a warning.
+    pub fn check_evictions(&self, is_allowed: bool, notify: Notify<'_>) -> Result<(), TargetError> {
+        let Some(capacity) = &self.capacity else { return Ok(()) };
+        let is_written = |database| self.written[usize::from(database)];
+        capacity.check_evictions(&self.groups, is_written, is_allowed, |warning| notify(&warning))
     }
 }
 
@@ -182,8 +205,12 @@ pub struct Import<'a> {
     keeps_existing: bool,
     /// The number of pairs whose key existed.
     kept: u64,
-    /// How many of the `stored` pairs had an expiry time in the past.
-    expired: u64,
+    allows_truncated: bool,
+    /// Whether an export has begun, and has not ended.
+    is_in_export: bool,
+    /// Whether each database may have received keys.
+    written: [bool; DATABASES as usize],
+    rest: Rest,
     pipeline: Pipeline,
     /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
@@ -209,7 +236,7 @@ impl<'a> Import<'a> {
     pub fn new(
         client: &'a Client,
         path: &'a Path,
-        Options { is_dry_run, keeps_existing }: Options,
+        Options { is_dry_run, keeps_existing, allows_truncated }: Options,
         notify: Notify<'a>,
         progress: &'a mut dyn FnMut(u64),
     ) -> Result<Import<'a>, client::Error> {
@@ -224,7 +251,10 @@ impl<'a> Import<'a> {
             is_dry_run,
             keeps_existing,
             kept: 0,
-            expired: 0,
+            allows_truncated,
+            is_in_export: false,
+            written: Default::default(),
+            rest: Rest::default(),
             pipeline,
             lines: HashMap::new(),
             batch: Vec::new(),
@@ -243,14 +273,15 @@ impl<'a> Import<'a> {
     /// The input is unreadable, or a pair is invalid or rejected. Earlier pairs may be stored.
     pub fn run(mut self, input: &mut dyn BufRead) -> Result<Imported, ImportError> {
         self.run_lines(input)?;
-        let Import { stored, expired, kept, groups, capacity, .. } = self;
-        Ok(Imported { stored, expired, kept, groups, capacity })
+        let Import { stored, kept, rest, groups, capacity, written, .. } = self;
+        Ok(Imported { stored, kept, rest, groups, capacity, written })
     }
 
     fn run_lines(&mut self, input: &mut dyn BufRead) -> Result<(), ImportError> {
         let mut input = utf8(input).map_err(|error| self.unreadable(None, error))?;
         let (first_line, first) =
             skip_space(&mut input).map_err(|error| self.unreadable(None, error))?;
+        self.rest.is_blank = first.is_none();
         if first == Some(b'[') {
             // An array may be a single line of any length.
             return self.run_documents(input, first_line);
@@ -260,24 +291,33 @@ impl<'a> Import<'a> {
             let is_first = number == first_line;
             line.clear();
             let read = input.by_ref().take(PAIR_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line);
-            if read.map_err(|error| self.unreadable(Some(number), error))? == 0 {
-                break;
+            match read {
+                Ok(0) => break,
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                    self.cut_off(Some(number), &error.to_string())?;
+                    break;
+                }
+                Err(error) => return Err(self.unreadable(Some(number), error)),
             }
             match line.trim_ascii() {
                 b"" => continue,
                 b"{" if is_first => return self.run_documents(line.chain(input), number),
                 _ => {}
             }
-            let pair = match line.len() {
-                ..=PAIR_BYTES_MAX => parse_pair(&line),
+            let object = match line.len() {
+                ..=PAIR_BYTES_MAX => parse_object(&line),
                 _ => Err(format!("the line is longer than {PAIR_BYTES_MAX} bytes")),
             };
-            let pair = pair.map_err(|what| match foreign_format(&line) {
-                Some(form) if is_first => form,
-                _ => what,
-            });
-            match pair {
-                Ok(pair) => self.store(number, pair)?,
+            let is_unfinished = line.len() <= PAIR_BYTES_MAX && !line.ends_with(b"\n");
+            match object {
+                Ok(object) => self.add(number, object)?,
+                Err(what) if is_first => {
+                    return Err(self.stop_at(number, foreign_format(&line).unwrap_or(what)));
+                }
+                Err(what) if is_unfinished && (self.is_in_export || self.allows_truncated) => {
+                    self.cut_off(Some(number), &what)?;
+                }
                 Err(what) => return Err(self.stop_at(number, what)),
             }
         }
@@ -288,7 +328,7 @@ impl<'a> Import<'a> {
     fn run_documents(&mut self, mut input: impl io::Read, line: u64) -> Result<(), ImportError> {
         let mut failure = None;
         let mut store =
-            |line, pair| self.store(line, pair).map_err(|it| failure = Some(it)).is_ok();
+            |line, object| self.add(line, object).map_err(|it| failure = Some(it)).is_ok();
         match read_documents(&mut input, line, &mut store) {
             Ok(()) => self.finish(),
             Err(Stop::Input(error)) => Err(self.unreadable(None, error)),
@@ -297,7 +337,33 @@ impl<'a> Import<'a> {
         }
     }
 
+    fn add(&mut self, line: u64, object: Object) -> Result<(), ImportError> {
+        match object {
+            Object::Pair(pair) => self.store(line, pair)?,
+            Object::Function(code) => self.rest.libraries.push(code),
+            Object::Search(words) => self.rest.indexes.push(words),
+            Object::Begin if self.is_in_export => self.cut_off(Some(line), NO_END)?,
+            Object::End if !self.is_in_export => {
+                self.cut_off(Some(line), "the export lacks its first line")?;
+            }
+            Object::Begin | Object::End => self.is_in_export = !self.is_in_export,
+        }
+        Ok(())
+    }
+
+    /// Fails because a part of the input is missing, or only warns if that is allowed.
+    fn cut_off(&mut self, line: Option<u64>, what: &str) -> Result<(), ImportError> {
+        if self.allows_truncated {
+            (self.notify)(&format!("warning: the input is cut off: {what}"));
+            return Ok(());
+        }
+        self.flush()?;
+        let remedy = "the input is cut off, so export it again, or use --allow-truncated";
+        Err(self.stop(line, format!("{what}; {remedy}")))
+    }
+
     fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+        self.written[usize::from(pair.database)] = true;
         let has_offset = matches!(&pair.value, Content::Collection(part) if part.offset.is_some());
         let is_replaced = |open: &mut Open<'_>| !has_offset && open.is_at(pair.database, &pair.key);
         if let Some(open) = self.open.take_if(is_replaced) {
@@ -314,13 +380,21 @@ impl<'a> Import<'a> {
     /// Stores all that remains at the end of the input.
     fn finish(&mut self) -> Result<(), ImportError> {
         self.open.take().map_or(Ok(()), |open| self.close(open))?;
+        if self.is_in_export {
+            self.cut_off(None, NO_END)?;
+        }
         self.flush()
     }
 
     /// Stores a string, or a whole collection that fits in a request.
     fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+        // Storing an expired pair could only delete an existing key.
+        if pair.expiry.is_some_and(|it| it.has_passed(unix_time_ms())) {
+            self.rest.expired += 1;
+            return Ok(());
+        }
         if self.is_dry_run {
-            self.count([pair.expiry]);
+            self.count(1);
             return Ok(());
         }
         let bytes = match &pair.value {
@@ -366,7 +440,7 @@ impl<'a> Import<'a> {
             batch.iter().for_each(|(_, pair)| add_commands(pair, self.keeps_existing, &mut writes));
             let calls = self.groups.clients()[group].with(CallOptions::default());
             match (batch.len() > 1).then(|| calls.write_all(&writes)) {
-                Some(Ok(())) => self.count(batch.iter().map(|(_, pair)| pair.expiry)),
+                Some(Ok(())) => self.count(batch.len() as u64),
                 Some(Err(error)) if error.message().and_then(parse_moved).is_some() => {
                     is_map_stale = true;
                     remaining.extend(batch);
@@ -415,23 +489,18 @@ impl<'a> Import<'a> {
             }
         };
         let is_stored = stored.map_err(|error| self.stop(Some(line), with_remedy(&error)))?;
-        self.count_one(is_stored, pair.expiry);
+        self.count_one(is_stored);
         Ok(())
     }
 
     /// Counts a pair that was stored, or whose key was kept.
-    fn count_one(&mut self, is_stored: bool, expiry: Option<Expiry>) {
+    fn count_one(&mut self, is_stored: bool) {
         self.kept += u64::from(!is_stored);
-        self.count(is_stored.then_some(expiry));
+        self.count(is_stored.into());
     }
 
-    /// Counts stored pairs, given the expiry time of each.
-    fn count(&mut self, expiries: impl IntoIterator<Item = Option<Expiry>>) {
-        let now_ms = unix_time_ms().cast_signed();
-        for expiry in expiries {
-            self.stored += 1;
-            self.expired += u64::from(matches!(expiry, Some(Expiry::At(ms)) if ms <= now_ms));
-        }
+    fn count(&mut self, stored: u64) {
+        self.stored += stored;
         (self.progress)(self.stored);
     }
 

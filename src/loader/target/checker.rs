@@ -196,7 +196,7 @@ pub fn key_memory(name: &[u8], has_ttl: bool, value_bytes: u64) -> u64 {
 
 /// Returns the memory of a collection.
 fn collection_memory(size: Size) -> u64 {
-    let Size { kind, items, bytes, longest, indexed } = size;
+    let Size { kind, items, bytes, longest, indexed, .. } = size;
     let packed_max = if kind == Kind::Hash { 512 } else { 128 };
     let is_packed = items <= packed_max && longest <= 64;
     let tree = |records: u64| 256 + records + records * 18 / 100;

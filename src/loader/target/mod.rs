@@ -81,6 +81,8 @@ pub struct Counts {
     pub kept_keys: u64,
     /// The libraries that were not loaded, because their name or that of a function was in use.
     pub kept_libraries: u64,
+    /// The pending entries of large streams that were dropped, because their entries are deleted.
+    pub lost_pending: u64,
 }
 
 /// A store that is being filled.
@@ -240,16 +242,18 @@ impl Target {
     /// # Errors
     /// This write or an earlier one failed, or a large value cannot be read.
     pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
-        let has_expired = || key.expires_at.is_some_and(|at| at <= unix_time_ms());
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
         self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key, false))?;
+        // Storing such a key could only delete an existing one. Under a guard, a later command may
+        // extend its TTL.
+        if self.empty.writes.calls() == 0 && (is_empty || key.has_expired(unix_time_ms())) {
+            return Ok(());
+        }
         self.note_database(key.database);
         match self.mode {
             Mode::DryRun { .. } => {
                 self.checker.as_mut().map_or(Ok(()), |it| it.check_key(key, false).map(drop))?
             }
-            // Storing such a key could only delete an existing one.
-            Mode::KeepExisting if is_empty || has_expired() => return Ok(()),
             _ => self.store(key)?,
         }
         self.counts.keys += 1;
@@ -460,6 +464,7 @@ impl Target {
         if !upload.commit(|key, add| expire(key, expires_at, add)).map_err(failed)? {
             self.counts.kept_keys += 1;
         } else if lost > 0 {
+            self.counts.lost_pending += lost as u64;
             self.warnings.push(format!(
                 "stream {} lost {lost} pending entries that were deleted, because its groups \
                  exceed --value-bytes-max",

@@ -136,12 +136,7 @@ impl<'a> Keys<'a> {
             }
             progress(self.pairs.count, None);
         }
-        if source.send("GET", &path, "")?.index != index {
-            (self.notify)(
-                "the source took writes during the copy, which may be missing; for an exact copy, \
-                 stop its clients, delete the imported keys and import again",
-            );
-        }
+        summary.has_changed = source.send("GET", &path, "")?.index != index;
         Ok(())
     }
 

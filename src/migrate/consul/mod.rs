@@ -55,6 +55,8 @@ pub struct Summary {
     pub checks: u64,
     /// The Connect proxies and gateways, which are not copied.
     pub proxies: u64,
+    /// Whether the source's keys changed during the copy.
+    pub has_changed: bool,
 }
 
 /// Copies the data. `progress` receives the number of keys read so far, and then of those stored,

@@ -44,9 +44,6 @@ impl SnapshotFile {
                  also lacks the last writes before a crash, which are only in etcd's WAL",
             );
         }
-        if bolt.has_invalid_meta_page {
-            warn("one of the file's two meta pages is invalid, so the last writes may be missing");
-        }
         if users + roles > 0 {
             warn(&format!(
                 "etcd's users ({users}) and roles ({roles}) are not copied; create the users with \
@@ -54,6 +51,12 @@ impl SnapshotFile {
             ));
         }
         Ok(SnapshotFile { path: path.to_owned(), snapshot, position: 0 })
+    }
+
+    /// Returns whether one of the two meta pages is invalid, so that writes may be missing.
+    #[must_use]
+    pub fn has_invalid_meta_page(&self) -> bool {
+        self.snapshot.bolt.has_invalid_meta_page
     }
 }
 

@@ -213,11 +213,6 @@ impl Import<'_> {
                 Notice::Unsupported(error) => {
                     format!("cannot import from {}: {error}", shown(&member.path))
                 }
-                Notice::Indexes => format!(
-                    "the search indexes in {} are not imported; run FT.CREATE and FT.ALIASADD \
-                     again, or import --from a Redis that has loaded the file",
-                    shown(&member.path)
-                ),
                 // Without a pass that checks, this is all that is known beforehand.
                 Notice::SourceMemory(bytes) => {
                     let free = |memory| free_memory(memory, self.options);

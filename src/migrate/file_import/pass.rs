@@ -11,7 +11,8 @@ use crate::redis::unsupported::Screen;
 use crate::target::{Checker, Error};
 use crate::unix_time_ms;
 use kvorum_formats::{
-    Cut, FileError, Input, Key, RdbReader, Record, Replay, START_BYTES, Value, Write, is_rdb_start,
+    Cut, FileError, Input, Key, Problem, RdbReader, Record, Replay, START_BYTES, Value, Write,
+    is_rdb_start,
 };
 
 /// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
@@ -54,8 +55,6 @@ pub(super) enum Notice<'a> {
     Unsupported(&'a FileError),
     /// The bytes that the server which saved the file had allocated.
     SourceMemory(u64),
-    /// The file has search indexes, which are not read.
-    Indexes,
 }
 
 type Notify<'a> = &'a mut dyn FnMut(Notice<'_>);
@@ -162,8 +161,9 @@ impl<'t> Pass<'t> {
                     return Ok(());
                 }
                 kvorum_formats::SEARCH_INDEXES => {
-                    notify(Notice::Indexes);
-                    return Ok(());
+                    let what = "the search indexes of a file are not imported; import --from a \
+                                Redis that has loaded it, or run FT.CREATE and FT.ALIASADD again";
+                    return Err(FileError::at(0, Problem::Unsupported(what.into())).into());
                 }
                 b"used-mem" => {
                     let bytes = str::from_utf8(value).ok().and_then(|bytes| bytes.parse().ok());
@@ -179,7 +179,7 @@ impl<'t> Pass<'t> {
 
     fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
         // A command of an AOF may extend a TTL that has ended by now.
-        let has_expired = !self.summary.is_aof && key.expires_at.is_some_and(|at| at <= self.now);
+        let has_expired = !self.summary.is_aof && key.has_expired(self.now);
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
         self.checker.rehearse_key(&key, self.summary.is_aof)?;
         if let Some(loader) = &mut self.loader {

@@ -36,6 +36,8 @@ pub struct Summary {
     pub stale: u64,
     /// The items that cannot be read or stored. Each was reported.
     pub unsupported: u64,
+    /// Whether the source took writes during the copy.
+    pub has_changed: bool,
 }
 
 /// Copies all items. `progress` receives the number of items so far, and their total.
@@ -71,13 +73,7 @@ pub fn copy(
         options.ignores_memory_max,
         |it| notify(&it),
     )?;
-    if source.writes()? != writes {
-        notify(
-            "the source took writes during the copy, which may be missing; for an exact copy, \
-             stop its clients and import again, with --replace for the first server of the pool",
-        );
-    }
-    Ok(summary)
+    Ok(Summary { has_changed: source.writes()? != writes, ..summary })
 }
 
 /// Returns the source's dump and the number of its items. Checks that they fit in the target.

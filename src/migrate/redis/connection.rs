@@ -296,6 +296,13 @@ impl Connection {
         Ok(self.info(section)?.and_then(|info| info.number(name)))
     }
 
+    /// Returns numbers that change with every write of a client, or `None` if `INFO` lacks them.
+    pub(super) fn writes(&mut self) -> Result<Option<Writes>, Error> {
+        let Some(info) = self.info("persistence")? else { return Ok(None) };
+        let changes = info.number("rdb_changes_since_last_save");
+        Ok(changes.map(|changes| (changes, info.number("rdb_last_save_time"))))
+    }
+
     pub(super) fn replication_offset(&mut self) -> Result<Option<u64>, Error> {
         self.info_number("replication", "master_repl_offset")
     }
@@ -345,6 +352,9 @@ impl Read for Connection {
         self.input.read(into)
     }
 }
+
+/// Changes with every write of a client. Unlike the offset, it ignores `PING` and expired keys.
+pub(super) type Writes = (u64, Option<u64>);
 
 /// A reply to `INFO`.
 pub(super) struct Info(String);

@@ -102,13 +102,9 @@ impl Loaded {
     ) -> Result<Indexes, Error> {
         let Some(strings) = &self.index_strings else { return Ok(Indexes::default()) };
         let candidates = strings.split(|byte| *byte == 0).filter(|it| !it.is_empty());
-        let indexes = Indexes::to_import(
-            &mut connect()?,
-            &Vec::from_iter(candidates.map(Vec::from)),
-            groups,
-            skips,
-        )?;
-        indexes.warn(!strings.is_empty(), notify);
+        let (node, candidates) = (&mut connect()?, Vec::from_iter(candidates.map(Vec::from)));
+        let indexes = Indexes::to_import(node, &candidates, groups, skips)?;
+        indexes.check_hidden(node, !strings.is_empty(), notify, skips)?;
         if indexes.is_empty() {
             notify("none of the snapshot's search indexes is copied");
         }

@@ -99,7 +99,7 @@ impl ClientState {
         tag: u32,
         call: Call<'_>,
     ) -> Result<(), Response<'static>> {
-        let message = "expected EXPORT BEGIN [LEASED] [NOEXPIRY] [TOTALS] or EXPORT NEXT";
+        let message = "expected EXPORT BEGIN [LEASED] [NOEXPIRY] [TOTALS] [EXTRAS] or EXPORT NEXT";
         let refusal = Response::Error { code: ErrorCode::BadRequest, message };
         let command = ExportCommand::parse(call).ok_or(refusal)?;
         refuse_if_superseded(turn.node, self.routing)?;

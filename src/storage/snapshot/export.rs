@@ -31,17 +31,13 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::stream::{ConsumerKey, GroupKey, Metadata, Part};
 use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
-use kvorum_core::state::consul::is_registered;
 use kvorum_core::state::metadata::StateMetadata;
-use kvorum_core::state::store::leases::id_of;
-use kvorum_core::state::store::search::Catalog;
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::limits::{CONSUL, LEASES, SETTINGS};
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::backup::record_in;
-use super::{Chunk, Reader, SnapshotError};
+use super::{Chunk, Extras, Reader, SnapshotError, Survey};
 use crate::disk::Disk;
 
 /// The line of a string in an export.
@@ -208,10 +204,8 @@ pub struct Export<'a> {
     /// The current large collection.
     progress: Progress,
     names: Names,
-    /// Whether it has skipped a record of Consul's catalog or sessions.
-    pub omits_consul: bool,
-    /// Whether it has skipped the definitions of search indexes.
-    pub omits_indexes: bool,
+    /// The data that is not on the lines.
+    pub extras: Extras,
 }
 
 impl<'a> Export<'a> {
@@ -240,28 +234,23 @@ impl<'a> Export<'a> {
     ) -> Result<Export<'a>, SnapshotError> {
         let (metadata, time) = (reader.head().metadata, reader.head().end.time);
         let time = time.max(now.unwrap_or_default());
-        let (mut leases, mut totals, mut slots) = (HashMap::new(), VecDeque::new(), None);
-        let mut flushes = HashMap::new();
-        if options.includes_leased || options.includes_totals || metadata.rules().has_shards {
-            // A lease or a record can come after the keys, and no piece states a total.
-            let mut first_pass = reader.reopen()?;
-            while let Some(chunk) = first_pass.next_chunk()? {
-                for item in items(&chunk) {
-                    if options.includes_leased && item.fields.database == LEASES {
-                        leases.extend(id_of(item.key).zip(item.fields.deadline));
-                    }
-                    flushes.extend(item.scheduled_flush());
-                    if let Some(record) = record_in(&item) {
-                        slots = Some(record.map.slots_of(record.map.own));
-                    }
-                    if let Some(piece) = options.includes_totals.then(|| item.piece()).flatten() {
-                        let earlier = if item.is_key() { None } else { totals.pop_back() };
-                        totals.push_back(earlier.unwrap_or(0) + count(piece, time, options));
-                    }
+        let (mut survey, mut totals, mut slots) = (Survey::default(), VecDeque::new(), None);
+        // A lease or a record can come after the keys, and no piece states a total.
+        let mut first_pass = reader.reopen()?;
+        while let Some(chunk) = first_pass.next_chunk()? {
+            for item in items(&chunk) {
+                survey.add(&item);
+                if let Some(record) = record_in(&item) {
+                    slots = Some(record.map.slots_of(record.map.own));
+                }
+                if let Some(piece) = options.includes_totals.then(|| item.piece()).flatten() {
+                    let earlier = if item.is_key() { None } else { totals.pop_back() };
+                    totals.push_back(earlier.unwrap_or(0) + count(piece, time, options));
                 }
             }
         }
-        let (progress, names) = Default::default();
+        let extras = survey.extras(time);
+        let leases = if options.includes_leased { survey.leases } else { HashMap::new() };
         Ok(Export {
             reader,
             metadata,
@@ -269,12 +258,11 @@ impl<'a> Export<'a> {
             time,
             slots,
             leases,
-            flushes,
+            flushes: survey.flushes,
             totals,
-            progress,
-            names,
-            omits_consul: false,
-            omits_indexes: false,
+            progress: Progress::default(),
+            names: Names::default(),
+            extras,
         })
     }
 
@@ -289,8 +277,6 @@ impl<'a> Export<'a> {
             if matches!(fields.form, Form::Large(_)) {
                 self.progress = Progress { offset: 0, total: self.totals.pop_front() };
             }
-            self.omits_consul |= fields.database == CONSUL && is_registered(item.key);
-            self.omits_indexes |= (fields.database, item.key) == (SETTINGS, Catalog::KEY);
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
             if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(key))) {

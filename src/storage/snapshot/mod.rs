@@ -31,6 +31,7 @@ mod part;
 mod reader;
 mod receiver;
 mod sequence;
+mod survey;
 mod writer;
 
 use std::io;
@@ -55,6 +56,7 @@ pub use load::{LoadOptions, load, load_with};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
 pub use receiver::{Incoming, SnapshotReceiver};
+pub use survey::{Extras, Survey};
 pub use writer::{SnapshotWriter, write, write_with};
 
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile, Throttle};

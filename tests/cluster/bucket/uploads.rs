@@ -155,7 +155,7 @@ fn all_groups_of_a_store_go_into_one_object() {
     (0..20).for_each(|at| _ = client.set(format!("key:{at}"), vec![b'x'; 1 << 20]).unwrap());
     succeeds(machines.command("backup s3://backups/all.kv").envs(bucket.environment()));
     assert!(bucket.take_requests().iter().any(Request::is_completion));
-    let export = succeeds(&mut bucket.command("export --from s3://backups/all.kv -"));
+    let export = succeeds(&mut bucket.command("export --keys-only --from s3://backups/all.kv -"));
     assert_eq!(export.lines().count(), 20);
 }
 

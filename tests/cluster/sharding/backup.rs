@@ -49,7 +49,7 @@ fn sorted(text: &str) -> Vec<String> {
 
 /// Returns the sorted lines of an export.
 fn export(store: &Store, flags: &[&str]) -> Vec<String> {
-    sorted(&succeeds(store.command(&["export", "-"]).args(flags)))
+    sorted(&succeeds(store.command(&["export", "--keys-only", "-"]).args(flags)))
 }
 
 /// Imports keys of several types, and returns their sorted lines.
@@ -117,14 +117,15 @@ fn intercept_map(server: String, response: Response<'static>) -> (String, Arc<At
 }
 
 #[test]
-fn an_import_of_json_warns_of_evictions() {
+fn an_import_of_json_fails_after_evictions() {
     let store = Store::start_with(&[1], &["--memory-max", "2MiB", "--evict", "lru"]);
     let (file, value) = (tempfile::NamedTempFile::new().unwrap(), "v".repeat(10_000));
     let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{value}\"}}\n");
     fs::write(&file, (0..600).map(line).collect::<String>()).unwrap();
     let output = store.command(&["import"]).arg(file.path()).run();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && errors.contains("keys were evicted during"), "{errors}");
+    assert!(!output.status.success() && errors.contains("keys were evicted during"), "{errors}");
+    succeeds(store.command(&["import", "--ignore-memory-max"]).arg(file.path()));
 }
 
 mod slow {
@@ -255,13 +256,13 @@ mod slow {
             "exported 102 keys\n"
         );
         is_equal(&other_url);
-        for (format, line) in [("rdb", "102 keys, 1 function library"), ("json", "102 pairs")] {
+        for (format, line) in [("rdb", "102 keys"), ("json", "102 pairs")] {
             let file = directory.path().join(format);
             succeeds(store.command(&["export", "--format", format]).arg(&file));
             client(store.root()).command(&["FLUSHALL"]).unwrap();
             assert_eq!(
                 succeeds(store.command(&["import"]).arg(&file)),
-                format!("imported {line}\n")
+                format!("imported {line}, 1 function library\n")
             );
             is_equal(&url);
         }
@@ -326,7 +327,7 @@ mod slow {
         root.command(&["ACL", "SETUSER", "reader", "on", ">secret", "%R~*", "+@read"]).unwrap();
         let servers = format!("redis://reader:secret@{}", store.root().address(1));
         let exported = until("both groups have the user", || {
-            let output = kvorum().args(["export", "-", "--servers", &servers]).run();
+            let output = kvorum().args(["export", "--keys-only", "-", "--servers", &servers]).run();
             output.status.success().then_some(output.stdout)
         });
         assert_eq!(exported, format!("{}\n", lines[1]).as_bytes());
@@ -412,8 +413,11 @@ mod slow {
         };
         for response in [election, not_yet_split] {
             run(&["backup", backup], response);
-            assert_eq!(sorted(&succeeds(kvorum().args(["export", "-", "--from", backup]))), lines);
-            assert_eq!(sorted(&run(&["export", "-"], response)), lines);
+            assert_eq!(
+                sorted(&succeeds(kvorum().args(["export", "--keys-only", "-", "--from", backup]))),
+                lines
+            );
+            assert_eq!(sorted(&run(&["export", "--keys-only", "-"], response)), lines);
             fs::remove_file(backup).unwrap();
         }
         run(&["bench", "--warmup-seconds=0", "--requests=50", "-c2"], election);

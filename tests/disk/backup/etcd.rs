@@ -67,7 +67,8 @@ fn each_restore_advances_the_revision_and_compacts_the_history() {
     let first = restore(&write_backup(directory.path()), &path("first"));
     let mut server = Server::start_in(&path("first"), &[]);
     works(&["backup", "--servers", server.address(), text(&path("backup"))]);
-    let exported = works(&["export", "--servers", server.address(), "-"]);
+    let exported =
+        works(&["export", "--keys-only", "--skip-unsupported", "--servers", server.address(), "-"]);
     assert_eq!(exported.lines().count(), 1, "{exported}");
     let Reply::Error { code, message } = old_backup(&server) else { panic!("no refusal") };
     assert!(

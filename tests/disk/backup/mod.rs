@@ -70,7 +70,7 @@ impl Lines {
     /// Asserts that the store has exactly these pairs.
     #[track_caller]
     fn are_at(&self, server: &str) {
-        let exported = works(&["export", "--servers", server, "-"]);
+        let exported = works(&["export", "--keys-only", "--servers", server, "-"]);
         let mut found: Vec<&str> = exported.lines().collect();
         found.sort_unstable();
         assert!(found == self.sorted, "{} pairs, {} expected", found.len(), self.sorted.len());
@@ -93,7 +93,7 @@ fn data_survives_import_backup_and_restore() {
     assert!(printed.starts_with(&format!("{address} index=")), "{printed}");
 
     let exported = lines.path("exported.json");
-    works(&["export", "--from", text(&backup), text(&exported)]);
+    works(&["export", "--keys-only", "--from", text(&backup), text(&exported)]);
     refuses(&["export", "--from", text(&backup), text(&exported)], 1, "the file already exists");
     assert_eq!(fs::read_to_string(&exported).unwrap().lines().count(), lines.sorted.len());
     server.terminate();
@@ -120,7 +120,7 @@ fn export_and_import_preserve_the_database_of_each_key() {
     for command in ["SET k zero", "SELECT 3", "SET k three", "SELECT 15", "SET last 15"] {
         assert_eq!(redis.ask(&command.split(' ').collect::<Vec<_>>()), ["+OK "]);
     }
-    works(&["export", "--servers", one.address(), text(&file)]);
+    works(&["export", "--keys-only", "--servers", one.address(), text(&file)]);
     let exported = fs::read_to_string(&file).unwrap();
     let mut lines: Vec<&str> = exported.lines().collect();
     lines.sort_unstable();
@@ -151,7 +151,7 @@ fn scripts_are_backed_up_and_not_exported() {
     let name = String::from_utf8(name.as_bytes().expect("a name").to_vec()).unwrap();
     let summary = works(&["backup", "--servers", server.address(), text(&backup)]);
     assert!(summary.contains(" keys=1 "), "{summary}");
-    assert_eq!(works(&["export", "--from", text(&backup), "-"]).lines().count(), 1);
+    assert_eq!(works(&["export", "--keys-only", "--from", text(&backup), "-"]).lines().count(), 1);
     server.terminate();
     let old = text(server.data());
     let restored = works(&["restore", old, "--data", text(&directory.path().join("again"))]);

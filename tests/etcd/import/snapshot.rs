@@ -147,7 +147,12 @@ mod slow {
         refuse(&changed(bare, &[50, page + 50], b"flip"), "both meta pages");
         let without_first = changed(bare, &[0], &vec![0; page]);
         for content in [without_first, changed(bare, &[page + 50], b"flip")] {
-            assert_exit(import(&kvorum, &content, &["--dry-run"]), 0, "two meta pages is invalid");
+            assert_exit(import(&kvorum, &content, &[]), 1, "--allow-partial");
+            assert_exit(
+                import(&kvorum, &content, &["--dry-run", "--allow-partial"]),
+                0,
+                "two meta pages is invalid",
+            );
         }
 
         // Every branch page becomes its own first child.

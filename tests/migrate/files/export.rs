@@ -18,9 +18,17 @@ fn an_export_names_what_redis_cannot_represent() {
         &format!("HSET user a 1 b 2; HPEXPIREAT user {LATER} FIELDS 1 a; LOCK job 3600000 me"),
     );
     run(client, &format!("SET later 1 PXAT {LATER}; SWAPDB 0 3"));
-    let exported = export(&server, &[]);
+    let refuse = |flag| Ran::of(spawn(server.address(), &["export", "--format=rdb", "-", flag]));
+    refuse("--redis-version=7.4").fails(&["omits 1 lock", "--skip-unsupported"]);
+    refuse("--include-leased").fails(&["lose their TTLs", "--redis-version 7.4"]);
+    let empty = Source::start("redis-server", &[]);
+    let url = format!("redis://{}", empty.redis.address());
+    Ran::of(spawn(server.address(), &["export", "--include-leased", "--to", &url]))
+        .fails(&["lose their TTLs", "--skip-unsupported"]);
+    assert_eq!(ask::<u8>(&mut empty.client(), "EXISTS user"), 0);
+    let exported = export(&server, &["--skip-unsupported"]);
     exported.warns(r#"1 key, such as "user": hash fields lose their TTLs"#);
-    exported.warns("omitted 1 lock or leased key");
+    exported.warns("omits 1 lock or leased key");
     let source = Source::loading("redis-server", &exported.stdout);
     let redis = &mut source.client();
     run(redis, "SELECT 3");
@@ -52,7 +60,7 @@ fn a_stream_whose_encoding_differs_between_releases_is_written_for_the_chosen_on
         let [(_, fields)]: [(String, Vec<String>); 1] = ask(&mut source.client(), "XRANGE s - +");
         assert_eq!(fields, ["a", &value, "b", "after"]);
     };
-    let exported = export(&server, &[]);
+    let exported = export(&server, &["--redis-version", "7.0"]);
     exported.warns("see --redis-version 8.8");
     loads("redis-server", &exported);
     let Some(redis) = program("redis8", "redis-server") else { return };

@@ -77,9 +77,9 @@ fn the_commands_of_valkey_and_its_modules_are_replayed() {
     let snapshot = rdb(81, &[&document, &[247], &module("Vk-Search", 1, "definitions")]);
     let commands = aof("SELECT 2; SET k old; SELECT 0; SET k new EX 900; MOVE k 2 replace; \
         FT.DROPINDEX saved; FT.CREATE notes ON HASH SCHEMA user TAG; JSON.SET doc .m 2");
-    let ran = import_file(&server, &[], &[snapshot, commands].concat());
+    let ran = import_file(&server, &["--skip-unsupported"], &[snapshot, commands].concat());
     ran.line();
-    ran.warns("search indexes in");
+    ran.warns("search indexes of a file");
     assert_eq!(ask::<String>(client, "JSON.GET doc"), r#"{"n":100.0,"m":2}"#);
     assert_eq!(ask::<Vec<String>>(client, "FT._LIST"), ["notes"]);
     assert_eq!(ask::<u8>(client, "EXISTS k"), 0);

@@ -47,6 +47,15 @@ fn old_file() -> Vec<u8> {
 }
 
 #[test]
+fn an_expired_or_empty_key_leaves_the_existing_one() {
+    let server = Server::start(&[]);
+    let client = &mut connect(server.address());
+    ask::<()>(client, "MSET expired live empty live");
+    import_file(&server, &[], &old_file()).line();
+    assert_eq!(ask::<Vec<String>>(client, "MGET expired empty"), ["live", "live"]);
+}
+
+#[test]
 fn an_old_file_loads_as_in_redis() {
     let (file, server) = (old_file(), Server::start(&[]));
     assert_eq!(import_file(&server, &[], &file).line(), "imported 6 keys; 1 key had expired");

@@ -15,7 +15,7 @@ fn a_destination_with_data_needs_overwrite_and_losses_are_named() {
     cli(server.address(), &export).expect(1, "--overwrite");
     assert_eq!(destination.run("SELECT 2; GET shared"), "$3 old");
 
-    let exported = cli(server.address(), &format!("{export} --overwrite"));
+    let exported = cli(server.address(), &format!("{export} --overwrite --skip-unsupported"));
     exported.expect(0, "exported 2 keys").expect(0, "key \"fields\": hash fields lose their TTLs");
     assert_eq!(destination.run("SELECT 2; MGET shared own"), "*2 $3 new $1 1");
     assert_eq!(destination.run("SELECT 2; HGET fields a"), "$1 1");
@@ -123,7 +123,7 @@ mod programs {
             assert_equal(server.address(), &destination);
         }
         let old = Source::start("--proto-max-bulk-len 1mb");
-        let export = format!("export --overwrite --to {}", old.url);
+        let export = format!("export --overwrite --skip-unsupported --to {}", old.url);
         cli(server.address(), &export).expect(0, "key \"hash\": hash fields lose their TTLs");
         run(server.address(), "SELECT 1; HPERSIST hash FIELDS 1 7");
         assert_equal(server.address(), &old);

@@ -118,7 +118,7 @@ fn a_missing_permission_in_redis_stack_is_not_a_missing_module() {
 }
 
 #[test]
-fn a_backup_keeps_the_indexes_and_other_files_warn() {
+fn a_backup_keeps_the_indexes_and_so_does_json() {
     let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
     let (address, path) = (server.address(), directory.path().join("backup"));
     let backup = path.display();
@@ -126,9 +126,14 @@ fn a_backup_keeps_the_indexes_and_other_files_warn() {
     cli(address, &format!("backup {backup}")).expect(0, "");
     let disk = FileDisk::open_read_only(directory.path());
     assert!(Downgrade::open(&disk, "backup", 9).unwrap().is_none());
-    for flags in ["--format=json", "--format=rdb", &format!("--from {backup}")] {
-        cli(address, &format!("export {flags} {backup}.{}", flags.len()))
-            .expect(0, "omits the search indexes");
+    cli(address, &format!("export --format=rdb {backup}.rdb"))
+        .expect(1, "omits the search indexes");
+    for flags in ["--format=json", &format!("--from {backup}")] {
+        let file = format!("{backup}.{}", flags.len());
+        cli(address, &format!("export {flags} {file}")).expect(0, "");
+        run(address, "FLUSHALL");
+        cli(address, &format!("import {file}")).expect(0, "and the search indexes");
+        assert_eq!(run(address, SEARCH), "*1 :1");
     }
     run(address, "FLUSHALL");
     cli(address, &format!("recover {backup} --key a*")).expect(0, "skipped the search indexes");
@@ -142,8 +147,8 @@ fn a_backup_keeps_the_indexes_and_other_files_warn() {
 #[test]
 fn an_aof_has_the_indexes_of_its_commands_but_not_those_of_its_snapshot() {
     let (server, file) = (Server::start(&[]), tempfile::NamedTempFile::new().unwrap());
-    let import = |lines: &str, flags: &str| {
-        let snapshot = include_bytes!("../../fixtures/modules/index.rdb");
+    let snapshot = include_bytes!("../../fixtures/modules/index.rdb");
+    let import = |snapshot: &[u8], lines: &str, flags: &str| {
         let commands = lines.split("; ").map(|it| encode_text(&Vec::from_iter(it.split(' '))));
         std::fs::write(&file, [snapshot, String::from_iter(commands).as_bytes()].concat()).unwrap();
         cli(server.address(), &format!("import {}{flags}", file.path().display()))
@@ -151,11 +156,12 @@ fn an_aof_has_the_indexes_of_its_commands_but_not_those_of_its_snapshot() {
     let lines = "FT._CREATEIFNX old SCHEMA n TAG; FT._CREATEIFNX h STOPWORDS 0 SCHEMA n TAG; \
         FT._ALTERIFNX h SCHEMA ADD t TEXT; FT._ALIASADDIFNX alias old; FT.ALIASUPDATE alias h; \
         HSET k t the; FT._DROPINDEXIFX old _FORCEKEEPDOCS";
-    import("FT._DROPINDEXIFX old DD", "").expect(1, "does not name the keys");
-    import("FT._CREATEIFNX h LANGUAGE chinese SCHEMA n TAG", "").expect(1, "LANGUAGE");
+    import(snapshot, "SET k v", "").expect(1, "are not imported");
+    import(&[], "FT._DROPINDEXIFX old DD", "").expect(1, "does not name the keys");
+    import(&[], "FT._CREATEIFNX h LANGUAGE chinese SCHEMA n TAG", "").expect(1, "LANGUAGE");
     run(server.address(), "FT.CREATE h SCHEMA o TAG");
-    import(lines, "").expect(1, "without search indexes");
-    import(lines, " --replace").expect(0, "are not imported");
+    import(&[], lines, "").expect(1, "without search indexes");
+    import(snapshot, lines, " --replace --skip-unsupported").expect(0, "are not imported");
     assert_eq!([SEARCH, "FT._LIST"].map(|it| run(server.address(), it)), ["*1 :1", "*1 +h"]);
 }
 

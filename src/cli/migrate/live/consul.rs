@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use super::failed;
 use super::remote::Remote;
 use crate::Error;
-use crate::migrate::ImportFlags;
+use crate::migrate::{ImportFlags, omissions};
 use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::invalid;
 
@@ -62,16 +62,29 @@ pub(crate) fn import(flags: &ImportFlags, origin: Origin<'_>) -> Result<(), Erro
         line += &format!("; kept {} existing", summary.kept_services);
     }
     writeln!(Stdout, "{line}")?;
-    flags.check_unsupported(summary.unsupported)
+    check_omissions(flags, &summary)
+}
+
+fn check_omissions(flags: &ImportFlags, summary: &Summary) -> Result<(), Error> {
+    let kinds = [
+        (summary.sessions, "sessions are not copied"),
+        (summary.held, "held locks become free, so stop their holders before the cutover"),
+        (summary.ephemeral, "keys held by a session with Behavior=delete are not copied"),
+        (summary.proxies, "Connect proxies and gateways are not copied"),
+        (summary.unsupported, "some keys cannot be imported"),
+    ];
+    let omitted = kinds.into_iter().filter(|(count, _)| *count > 0);
+    let omitted = Vec::from_iter(omitted.map(|(count, what)| format!("{what} ({count})")));
+    if !omitted.is_empty() {
+        omissions::unsupported(flags.skip_unsupported, omitted.join("; "))?;
+    }
+    let remedy = "delete the imported keys and import again";
+    omissions::writes(flags.allow_partial || flags.dry_run, summary.has_changed, remedy)
 }
 
 fn warn_about_differences(summary: &Summary) {
     let checks = "checks keep their last status until their applications register them again";
     for (count, difference) in [
-        (summary.sessions, "sessions are not copied"),
-        (summary.held, "held locks become free, so stop their holders before the cutover"),
-        (summary.ephemeral, "keys held by a session with Behavior=delete are not copied"),
-        (summary.proxies, "Connect proxies and gateways are not copied"),
         (summary.checks, checks),
         (summary.renamed_nodes, "nodes lose their name if their address is already in the catalog"),
         (summary.counts.kept_keys, "existing keys may be outdated; --replace overwrites them"),

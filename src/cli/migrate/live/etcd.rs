@@ -13,7 +13,7 @@ use kvorum_tls::ClientFiles;
 use super::failed;
 use super::remote::Remote;
 use crate::Error;
-use crate::migrate::ImportFlags;
+use crate::migrate::{ImportFlags, omissions};
 use crate::output::{Progress, Stdout, counted, warn};
 use crate::servers::{ClientError, ClientFlags, invalid};
 
@@ -47,6 +47,10 @@ pub(super) fn import_running(flags: &ImportFlags, url: &str) -> Result<(), Error
 pub(crate) fn import_file(flags: &ImportFlags, path: &Path, file: File) -> Result<(), Error> {
     check_flags(flags)?;
     let mut source = SnapshotFile::open(path, file, &mut warning).map_err(failed)?;
+    if source.has_invalid_meta_page() {
+        let what = "one of the file's two meta pages is invalid, so the last writes may be missing";
+        omissions::partial(flags.allow_partial, what)?;
+    }
     import(flags, &mut source, target(flags)?)
 }
 
@@ -78,15 +82,17 @@ fn import(flags: &ImportFlags, source: &mut dyn Source, target: Endpoints) -> Re
     let summary = etcd::import(source, target, flags.dry_run, report, &mut warning);
     let Summary { revision, final_revision, keys, bytes, leases } = summary.map_err(failed)?;
     progress.end();
-    if final_revision != revision {
-        warning(&format!(
-            "etcd advanced from revision {revision} to {final_revision} during the copy, and \
-             those changes are missing; for a complete copy, stop its clients first"
-        ));
-    }
     let verb = flags.verb();
     let (keys, leases) = (counted(keys, "key", "keys"), counted(leases, "lease", "leases"));
-    writeln!(Stdout, "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")
+    writeln!(Stdout, "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")?;
+    if final_revision == revision {
+        return Ok(());
+    }
+    let what = format_args!(
+        "etcd advanced from revision {revision} to {final_revision} during the copy, and those \
+         changes are missing; for a complete copy, stop its clients first"
+    );
+    omissions::partial(flags.allow_partial || flags.dry_run, what)
 }
 
 fn source(flags: &ImportFlags, url: &str) -> Result<Endpoints, Error> {

@@ -8,7 +8,7 @@ use kvorum_migrate::redis::{self, ExportOptions, ExportStatus, Phase};
 use super::failed;
 use super::redis::{STATUS_INTERVAL, endpoint, stop_on_signal};
 use crate::Error;
-use crate::migrate::ExportFlags;
+use crate::migrate::{ExportFlags, export_json};
 use crate::output::{Stdout, counted, note, warn};
 
 /// The flags of `kvorum export` that make a Redis follow.
@@ -36,6 +36,7 @@ pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         ignores_memory_max: flags.ignore_memory_max,
         skips_unsupported: flags.skip_unsupported,
     };
+    export_json::check(flags)?;
     let (client, stop) = (flags.client.client()?, stop_on_signal()?);
     let mut printed: Option<(ExportStatus, Instant)> = None;
     let mut print = |status: &ExportStatus| {

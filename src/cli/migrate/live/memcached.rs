@@ -6,7 +6,7 @@ use kvorum_migrate::redis::Endpoint;
 use super::failed;
 use super::remote::Remote;
 use crate::Error;
-use crate::migrate::ImportFlags;
+use crate::migrate::{ImportFlags, omissions};
 use crate::output::{Progress, Stdout, warn};
 use crate::servers::invalid;
 
@@ -29,7 +29,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let source = Endpoint { address, login, tls, tls_server_name };
     let (client, mut progress) = (flags.client.client()?, Progress::new("import", "keys"));
     let mut report = |at, of| progress.at(at, Some(of));
-    let Summary { counts, gone, stale, unsupported } =
+    let Summary { counts, gone, stale, unsupported, has_changed } =
         memcached::copy(&source, &client, options, &|it| warn(it), &mut report).map_err(failed)?;
     progress.end();
     let mut line = flags.describe(counts);
@@ -41,5 +41,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         }
     }
     writeln!(Stdout, "{line}")?;
-    flags.check_unsupported(unsupported)
+    flags.check_unsupported(unsupported)?;
+    let remedy = "and import again, with --replace for the first server of the pool";
+    omissions::writes(flags.allow_partial || flags.dry_run, has_changed, remedy)
 }

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
+use kvorum_commands::rdb::Loss;
 use kvorum_formats::Bytes;
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::{
@@ -19,7 +20,7 @@ use super::remote::{Remote, RemoteFlags};
 use super::{failed, verify};
 use crate::Error;
 use crate::migrate::values::{Exported, each_value};
-use crate::migrate::{ExportFlags, ImportFlags};
+use crate::migrate::{ExportFlags, ImportFlags, omissions};
 use crate::output::{Progress, Stdout, counted, note, warn};
 use crate::servers::invalid;
 
@@ -101,9 +102,12 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let copy = |options| {
         let mut progress = Progress::new("import", "keys");
         let keys = redis::copy(&source, &client, options, &notify, &mut |it| progress.at(it, None));
-        let keys = keys.map_err(failed)?;
+        let (keys, has_changed) = keys.map_err(failed)?;
         progress.end();
-        writeln!(Stdout, "{}", flags.describe(keys))
+        writeln!(Stdout, "{}", flags.describe(keys))?;
+        omissions::pending_entries(flags.skip_unsupported, keys.lost_pending)?;
+        let is_accepted = flags.allow_partial || flags.dry_run || flags.redis.follow;
+        omissions::writes(is_accepted, has_changed, "and import again with --replace")
     };
     if flags.dry_run && !flags.replace && !flags.keep_existing && has_keys(&client) == Some(true) {
         warn("kvorum already has keys; --follow needs an empty cluster, or --replace");
@@ -272,7 +276,10 @@ pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let indexes = each_value(flags, &mut |exported| {
         match exported {
             Exported::Function(code) => destination.function(code),
-            Exported::Key { database, name, expires_at, value, .. } => {
+            Exported::Key { database, name, expires_at, value, flags: bits } => {
+                if bits != 0 {
+                    destination.lose(Loss::Flags, database, name).map_err(failed)?;
+                }
                 keys += 1;
                 progress.at(keys, None);
                 destination.key(database, name, expires_at, value)

@@ -7,8 +7,8 @@ use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::{ARRAY_INDEX_MAX, FIELD_DEADLINE_MAX, Kind};
 use serde_json::Value;
 
-pub use stream::DeferredMetadata;
 use stream::StreamElement;
+pub use stream::{DeferredMetadata, EntryIds};
 
 /// The size at which [`Part::split`] starts another part.
 const PART_BYTES: usize = 256 << 10;
@@ -109,6 +109,22 @@ impl Part {
     pub fn is_lasting(&self) -> bool {
         let expires = |element| matches!(element, &Element::Field { expires_at_ms: Some(_), .. });
         self.kind == Kind::Stream || !self.elements.iter().all(expires)
+    }
+
+    /// Returns whether the part has only hash fields that have expired by this Unix time.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        let has_expired = |element: &Element| match element {
+            Element::Field { expires_at_ms: Some(ms), .. } => *ms <= now_ms,
+            _ => false,
+        };
+        !self.elements.is_empty() && self.elements.iter().all(has_expired)
+    }
+
+    /// Adds the part's stream entries to `ids`. Returns the number of its pending entries that are
+    /// not among them, and that no command can therefore store.
+    pub fn count_orphans(&self, ids: &mut EntryIds) -> u64 {
+        let is_orphan = |element: &Element| matches!(element, Element::Stream(it) if !ids.add(it));
+        self.elements.iter().map(is_orphan).map(u64::from).sum()
     }
 
     /// Returns the offset of the next part.
@@ -237,7 +253,7 @@ pub fn unsigned(value: &Value) -> Option<u64> {
 }
 
 /// Converts a string or `{"base64":"..."}`.
-fn bytes(value: &Value) -> Option<Vec<u8>> {
+pub(super) fn bytes(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
         Value::Object(fields) if fields.len() == 1 => {

@@ -79,8 +79,13 @@ impl Arguments<'_> {
 
 /// Accepts only a complete id, because `XADD` takes other words for options or generates an id.
 fn id(value: &Value) -> Option<Vec<u8>> {
-    let (ms, sequence) = value.as_str()?.split_once('-')?;
-    Some(format!("{}-{}", ms.parse::<u64>().ok()?, sequence.parse::<u64>().ok()?).into())
+    let (ms, sequence) = parse_id(value.as_str()?.as_bytes())?;
+    Some(format!("{ms}-{sequence}").into())
+}
+
+fn parse_id(id: &[u8]) -> Option<(u64, u64)> {
+    let (ms, sequence) = str::from_utf8(id).ok()?.split_once('-')?;
+    Some((ms.parse().ok()?, sequence.parse().ok()?))
 }
 
 fn number(value: &Value) -> Option<Vec<u8>> {
@@ -162,6 +167,26 @@ impl StreamElement {
 pub(super) fn create(key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
     take(&[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]);
     take(&[b"XGROUP", b"DESTROY", key, b""]);
+}
+
+/// The ids of a stream's entries so far, in ascending order.
+#[derive(Default)]
+pub struct EntryIds(Vec<(u64, u64)>);
+
+impl EntryIds {
+    /// Records an entry. Returns false for a pending entry whose entry is missing.
+    pub(super) fn add(&mut self, element: &StreamElement) -> bool {
+        let pending = match element {
+            StreamElement::Entry(words) => {
+                self.0.extend(parse_id(&words[0]));
+                return true;
+            }
+            StreamElement::Pending(words) => &words[3],
+            StreamElement::Released(words) => &words[4],
+            _ => return true,
+        };
+        parse_id(pending).is_some_and(|id| self.0.binary_search(&id).is_ok())
+    }
 }
 
 /// The metadata of a stream that is being stored. It comes first in an export, but `XSETID` must

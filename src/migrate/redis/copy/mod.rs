@@ -23,8 +23,8 @@ use crate::groups::{Groups, if_permitted};
 use crate::target::{self, Capacity, Counts, Mode, Target};
 use kvorum_formats::{Bytes, Input, Record};
 
-/// Copies all keys and functions, and returns their counts. `progress` receives the number of keys
-/// so far.
+/// Copies all keys and functions. Returns their counts, and whether a scan may have missed writes.
+/// `progress` receives the number of keys so far.
 ///
 /// # Errors
 /// Either side failed, or a key cannot be stored. The target then has a part of the data.
@@ -34,7 +34,7 @@ pub fn copy(
     options: Options,
     notify: Notify<'_>,
     progress: &mut dyn FnMut(u64),
-) -> Result<Counts, Error> {
+) -> Result<(Counts, bool), Error> {
     let is_dry_run = matches!(options.mode, Mode::DryRun { .. });
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
@@ -67,10 +67,11 @@ pub fn copy(
         copied: &mut copied,
         skips: &skips,
         has_scanned: false,
+        has_changed: false,
         evicted: 0,
     };
     topology.shards.iter().try_for_each(|shard| copier.copy(shard))?;
-    let evicted = copier.evicted;
+    let Copier { evicted, has_changed, .. } = copier;
     target.flush()?;
     let checked = target.check_evictions(options.ignores_memory_max);
     target.take_warnings().iter().for_each(|warning| notify(warning));
@@ -81,7 +82,7 @@ pub fn copy(
     if unsupported.get() > 0 && !options.skips_unsupported {
         return Err(Error::unsupported(&"the source has data that cannot be imported"));
     }
-    Ok(target.counts())
+    Ok((target.counts(), has_changed))
 }
 
 /// Copies the shards of a source, one at a time.
@@ -99,6 +100,8 @@ struct Copier<'a> {
     /// Decides whether unsupported data is skipped.
     skips: &'a dyn Fn(&dyn Display) -> bool,
     has_scanned: bool,
+    /// Whether a shard has taken writes during its scan.
+    has_changed: bool,
     /// The keys that the source has evicted during the scans.
     evicted: u64,
 }
@@ -142,11 +145,13 @@ impl Copier<'_> {
             );
         }
         let before = connection.info_number("stats", "evicted_keys")?;
+        let writes = connection.writes()?;
         let ignores = options.ignores_memory_max;
         scan::scan_and_dump(connection, self.target, ignores, self.begin, self.copied, skips)?;
         (self.begin)()?;
+        self.has_changed |= connection.writes()? != writes;
         copy_functions(connection, shard, self.target, notify, skips)?;
-        let indexes = scan_indexes(connection, shard, notify)?.supported(groups, skips)?;
+        let indexes = scan_indexes(connection, shard, notify, skips)?.supported(groups, skips)?;
         indexes.store(client, options.mode, notify)?;
         match before.zip(connection.info_number("stats", "evicted_keys")?) {
             Some((before, after)) => {
@@ -296,10 +301,11 @@ fn copy_functions(
         return Ok(());
     }
     let Some(libraries) = connection.libraries()? else {
-        notify(&format!(
+        let what = format!(
             "{shard} refused FUNCTION LIST, so its functions are not copied; grant +function|list"
-        ));
-        return Ok(());
+        );
+        let count = connection.info_number("memory", "number_of_libraries")?;
+        return report_unreadable(&what, count, notify, skips);
     };
     libraries.into_iter().try_for_each(|(_, code)| {
         match target.record(Record::Function { offset: 0, code }) {
@@ -315,17 +321,32 @@ fn scan_indexes(
     node: &mut Connection,
     shard: &Shard,
     notify: Notify<'_>,
+    skips: &dyn Fn(&dyn Display) -> bool,
 ) -> Result<Indexes, Error> {
     if shard.has_functions {
-        match Indexes::of_redis(node, &[])? {
-            None => notify(&format!("{UNREADABLE}, so none is copied")),
-            Some(indexes) => {
-                indexes.warn(false, notify);
-                return Ok(indexes);
-            }
+        if let Some(indexes) = Indexes::of_redis(node, &[])? {
+            indexes.check_hidden(node, false, notify, skips)?;
+            return Ok(indexes);
         }
+        let count = node.info_number("modules", "search_number_of_indexes")?;
+        report_unreadable(&format!("{UNREADABLE}, so none is copied"), count, notify, skips)?;
     }
     Ok(Indexes::default())
+}
+
+/// Reports definitions that the user may not read. They are unsupported data if `INFO` counts any.
+fn report_unreadable(
+    what: &str,
+    count: Option<u64>,
+    notify: Notify<'_>,
+    skips: &dyn Fn(&dyn Display) -> bool,
+) -> Result<(), Error> {
+    match count {
+        None => notify(what),
+        Some(1..) if !skips(&what) => return Err(Error::unsupported(&what)),
+        Some(_) => {}
+    }
+    Ok(())
 }
 
 /// Returns the number of a database if kvorum has it.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kvorum_client::Value as Reply;
 use kvorum_commands::keyspace::Value;
-use kvorum_commands::rdb::{self, Dialect, Loss};
+use kvorum_commands::rdb::{self, Dialect};
 use kvorum_protocol::shards::hash_slot;
 
 use super::{Destination, Key, TALLY, not_stored, stored};
@@ -81,27 +81,7 @@ impl Destination {
                 reply => _ = stored(database, name, Some(reply))?,
             }
         }
-        if !has_field_ttls
-            && matches!(value, Value::Collection(it) if it.first_deadline().is_some())
-        {
-            self.count_loss(Loss::FieldTtls, name);
-        }
-        self.count_lost_ids(name, value);
         Ok(())
-    }
-
-    pub(super) fn has_idempotent_ids(&self) -> bool {
-        self.dialect == rdb::Dialect::Redis8_8
-    }
-
-    /// Counts a stream that is stored in parts or edited, if it loses idempotent IDs.
-    pub(super) fn count_lost_ids(&mut self, name: &[u8], value: Value<'_>) {
-        let Value::Collection(collection) = value else { return };
-        if !self.has_idempotent_ids()
-            && collection.stream().is_some_and(|it| it.idempotent_id_count() > 0)
-        {
-            self.count_loss(Loss::IdempotentIds, name);
-        }
     }
 
     /// Runs commands atomically, and returns their replies. The first renews the temporary key,

@@ -7,7 +7,7 @@ mod large;
 use std::collections::BTreeMap;
 
 use kvorum_client::Value as Reply;
-use kvorum_collections::Kind;
+use kvorum_collections::{CollectionRef, Kind};
 use kvorum_commands::keyspace::{LazyValue, Value};
 use kvorum_commands::rdb::{self, Dialect, Loss};
 
@@ -180,22 +180,15 @@ impl Destination {
     ) -> Result<(), Error> {
         let kind = LazyValue::Resident(value).kind();
         if self.omits(value) {
-            let (loss, cause) = match kind {
-                Some(Kind::Json) => {
-                    (Loss::Documents, "a JSON document, which needs the module for JSON")
-                }
-                Some(Kind::Bloom) => {
-                    (Loss::Filters, "a Bloom filter, which needs the module of Redis")
-                }
-                _ => (Loss::Arrays, "an array, which needs Redis 8.8"),
+            let loss = match kind {
+                Some(Kind::Json) => Loss::Documents,
+                Some(Kind::Bloom) => Loss::Filters,
+                _ => Loss::Arrays,
             };
-            if !self.skips_unsupported {
-                let remedy =
-                    "upgrade the destination, or use --skip-unsupported to export the rest";
-                return Err(not_stored(database, name, &format!("it is {cause}; {remedy}")));
-            }
-            self.count_loss(loss, name);
-            return Ok(());
+            return self.lose(loss, database, name);
+        }
+        if let Value::Collection(collection) = value {
+            self.check_losses(database, name, collection)?;
         }
         match rdb::dump(value, self.dialect, BULK_BYTES_SAFE) {
             Ok(dumped) if dumped.0.len() <= BULK_BYTES_SAFE => {
@@ -203,6 +196,40 @@ impl Destination {
             }
             _ => self.large((database, name, expires_at), value),
         }
+    }
+
+    /// Checks that the destination can store a collection's TTLs and idempotent IDs.
+    fn check_losses(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        collection: CollectionRef<'_>,
+    ) -> Result<(), Error> {
+        if !self.has_field_ttls && collection.first_deadline().is_some() {
+            return self.lose(Loss::FieldTtls, database, name);
+        }
+        let has_ids = collection.stream().is_some_and(|it| it.idempotent_id_count() > 0);
+        if has_ids && !self.has_idempotent_ids() {
+            return self.lose(Loss::IdempotentIds, database, name);
+        }
+        Ok(())
+    }
+
+    fn has_idempotent_ids(&self) -> bool {
+        self.dialect == Dialect::Redis8_8
+    }
+
+    /// Counts a key that does not arrive as it is.
+    ///
+    /// # Errors
+    /// The export does not skip unsupported data.
+    pub fn lose(&mut self, loss: Loss, database: u8, name: &[u8]) -> Result<(), Error> {
+        if !self.skips_unsupported {
+            let cause = format!("{}; use --skip-unsupported to accept that", cause_of(loss));
+            return Err(not_stored(database, name, &cause));
+        }
+        self.count_loss(loss, name);
+        Ok(())
     }
 
     /// Returns whether the destination lacks the type of a value.
@@ -226,8 +253,9 @@ impl Destination {
                     self.queue(database, &[b"HPEXPIREAT", name, at, b"FIELDS", b"1", field.name])?;
                 }
             }
-            (Some(loss), _) => self.count_loss(loss, name),
-            (None, _) => {}
+            // The destination reads this encoding, so only a later release is at risk.
+            (Some(loss @ Loss::DisputedLength), _) => self.count_loss(loss, name),
+            _ => {}
         }
         Ok(())
     }
@@ -303,6 +331,17 @@ impl Destination {
             ),
             _ => error,
         })
+    }
+}
+
+/// Describes a loss as the reason why an export stops at a key.
+#[must_use]
+pub fn cause_of(loss: Loss) -> String {
+    match loss {
+        Loss::Arrays => "it is an array, which needs Redis 8.8".into(),
+        Loss::Documents => "it is a JSON document, which needs the module for JSON".into(),
+        Loss::Filters => "it is a Bloom filter, which needs the module of Redis".into(),
+        _ => loss.to_string(),
     }
 }
 

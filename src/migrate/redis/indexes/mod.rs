@@ -28,8 +28,8 @@ pub(super) const DENIED: &str =
     "the search indexes of kvorum cannot be read without +ft._definitions";
 pub(super) const UNREADABLE: &str =
     "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
-pub(super) const HIDDEN_OPTIONS: &str =
-    "search indexes are copied without PHONETIC, TEMPORARY and synonyms, which kvorum lacks";
+const HIDDEN_OPTIONS: &str =
+    "Redis does not report TEMPORARY, so a copied search index is permanent";
 const HIDDEN_ALIASES: &str = "Redis cannot list the aliases of its search indexes before release \
     8.10, or without +ft.aliaslist; if it has any, add them with FT.ALIASADD";
 pub(super) const ONLY_DATABASE_0: &str = "kvorum has search indexes only in database 0";
@@ -55,7 +55,8 @@ impl Indexes {
         Indexes::of_commands(Catalog::decode(record).commands().iter().map(|it| words(it)))
     }
 
-    fn of_commands(commands: impl Iterator<Item = Words>) -> Indexes {
+    /// Collects the commands `FT.CREATE` and `FT.ALIASADD`.
+    pub fn of_commands(commands: impl Iterator<Item = Words>) -> Indexes {
         let mut all = Indexes::default();
         for command in commands {
             match &command[..] {
@@ -154,14 +155,47 @@ impl Indexes {
         node.select(0).map(drop)
     }
 
-    /// Reports what a copy of the indexes may miss, given whether the candidates were complete.
-    pub(super) fn warn(&self, had_all_candidates: bool, notify: Notify<'_>) {
-        if !self.is_empty() && !self.is_of_valkey {
-            notify(HIDDEN_OPTIONS);
-            if self.may_lack_aliases && !had_all_candidates {
-                notify(HIDDEN_ALIASES);
+    /// Probes a Redis for the options that `FT.INFO` omits, and reports what no probe reveals,
+    /// given whether the candidates were complete.
+    pub(super) fn check_hidden(
+        &self,
+        node: &mut Connection,
+        had_all_candidates: bool,
+        notify: Notify<'_>,
+        skips: &dyn Fn(&dyn Display) -> bool,
+    ) -> Result<(), Error> {
+        if self.is_empty() || self.is_of_valkey {
+            return Ok(());
+        }
+        for name in self.schemas.keys() {
+            let synonyms = node.call(&[&b"FT.SYNDUMP"[..], name])?;
+            // The plan of a query has the phonetic code of each word, after a `<`.
+            let plan = node.call(&[&b"FT.EXPLAIN"[..], name, b"john"])?;
+            let lost = [
+                (!elements(&synonyms).is_empty(), "synonyms"),
+                (plan.as_bytes().is_some_and(|it| it.contains(&b'<')), "PHONETIC"),
+            ];
+            for (_, option) in lost.into_iter().filter(|it| it.0) {
+                let what = format!("{option} of {}: kvorum lacks this option", describe(name));
+                if !skips(&what) {
+                    return Err(Error::unsupported(&what));
+                }
+            }
+            if [synonyms, plan]
+                .iter()
+                .any(|it| matches!(it, Value::Error(text) if text.starts_with("NOPERM")))
+            {
+                notify(&format!(
+                    "cannot check {} for synonyms and PHONETIC; grant +ft.syndump +ft.explain",
+                    describe(name)
+                ));
             }
         }
+        notify(HIDDEN_OPTIONS);
+        if self.may_lack_aliases && !had_all_candidates {
+            notify(HIDDEN_ALIASES);
+        }
+        Ok(())
     }
 
     /// Reads the indexes of a Redis that has some, without those that are unsupported and skipped.

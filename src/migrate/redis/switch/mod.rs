@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use kvorum_client::Client;
 use kvorum_protocol::shards::SLOTS;
 
-use super::connection::{Connection, Info, SILENCE_MAX};
+use super::connection::{Connection, Info, SILENCE_MAX, Writes};
 use super::follow::{ledger, only_owner};
 use super::topology::{Nodes, Shard, Topology};
 use super::verify::Verifier;
@@ -110,6 +110,7 @@ pub fn switch(
         if result.is_ok() {
             // The pause also ends by itself.
             let _ = server.release();
+            server.persist_fence(notify);
             clients::disconnect(&mut server.connection, notify);
         } else if !server.is_followed {
             // Its fence may be that of a switch to another cluster.
@@ -207,7 +208,12 @@ impl Switch<'_> {
         if let Err(error) = self.find_replicas() {
             notify(&error.to_string());
         }
+        // A replica may have been disconnected during the switch.
+        for replica in self.replicas.iter_mut().filter(|it| !it.is_fenced && it.is_fence_tight) {
+            replica.fence().unwrap_or_else(|error| notify(&error.to_string()));
+        }
         for server in self.servers().filter(|server| server.is_fenced || server.holds_writes()) {
+            server.persist_fence(notify);
             clients::disconnect(&mut server.connection, notify);
             remedies.push(server.remedy());
         }
@@ -226,7 +232,7 @@ impl Switch<'_> {
                  make it accessible with the same user, or shut it down"
             ))
         };
-        self.replicas.clear();
+        let known = Vec::from_iter(self.replicas.drain(..).map(|replica| replica.shard));
         for primary in self.primaries.iter_mut().filter(|primary| primary.stops_writes()) {
             primary.check_sentinel()?;
             for connection in replicas::connect(self.source, &mut primary.connection)? {
@@ -238,6 +244,11 @@ impl Switch<'_> {
                 }
                 self.replicas.push(replica);
             }
+        }
+        let is_found =
+            |shard: &&Shard| self.replicas.iter().any(|it| it.shard.address == shard.address);
+        if let Some(lost) = known.iter().find(|shard| !is_found(shard)) {
+            return Err(unfenced(Error::fatal(format!("{lost} has left its primary"))));
         }
         Ok(())
     }
@@ -381,9 +392,6 @@ fn not_quiet() -> Error {
     )
 }
 
-/// Changes with every write of a client. Unlike the offset, it ignores `PING` and expired keys.
-type Writes = [Option<u64>; 2];
-
 /// A primary or a replica.
 struct Server {
     /// Its shard, with its own address.
@@ -399,6 +407,7 @@ struct Server {
     setting: Option<u64>,
     /// Whether the setting stops all writes. Before Redis 7.0, scripts ignore it.
     is_fence_tight: bool,
+    has_config_file: bool,
     /// These are set before their requests, whose replies may be lost.
     is_paused: bool,
     is_fenced: bool,
@@ -420,6 +429,7 @@ impl Server {
         }
         let version = connection.info_text("server", "redis_version")?.unwrap_or_default();
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        let config_file = connection.info_text("server", "config_file")?;
         Ok(Server {
             shard,
             connection,
@@ -429,6 +439,7 @@ impl Server {
             can_pause,
             setting: current.map(|value| value % FENCE_REPLICAS),
             is_fence_tight: current.is_some() && major >= Some(7),
+            has_config_file: config_file.is_some_and(|path| !path.is_empty()),
             is_paused: false,
             is_fenced: current >= Some(FENCE_REPLICAS),
         })
@@ -489,10 +500,7 @@ impl Server {
     }
 
     fn writes(&mut self) -> Result<Writes, Error> {
-        let info = self.info("persistence")?;
-        let changes = info.number("rdb_changes_since_last_save");
-        changes.ok_or_else(|| self.connection.unexpected("INFO"))?;
-        Ok([changes, info.number("rdb_last_save_time")])
+        self.connection.writes()?.ok_or_else(|| self.connection.unexpected("INFO"))
     }
 
     /// Logs what will happen to the server, before any step that a kill could leave behind.
@@ -526,8 +534,10 @@ impl Server {
         let (host, port) = self.shard.address.rsplit_once(':').unwrap_or_default();
         let cli = format!("redis-cli -h {} -p {port}", host.trim_matches(['[', ']']));
         let unfence = self.setting.map(|value| format!("{cli} CONFIG SET {FENCE_SETTING} {value}"));
+        let is_persistent = self.setting.is_some() && self.has_config_file;
+        let rewrite = is_persistent.then(|| format!("{cli} CONFIG REWRITE"));
         let unpause = self.holds_writes().then(|| format!("{cli} CLIENT UNPAUSE"));
-        unfence.into_iter().chain(unpause).collect::<Vec<_>>().join(" && ")
+        unfence.into_iter().chain(unpause).chain(rewrite).collect::<Vec<_>>().join(" && ")
     }
 
     fn pause(&mut self, time: Duration) -> Result<(), Error> {
@@ -549,6 +559,18 @@ impl Server {
             self.configure(value + FENCE_REPLICAS)?;
         }
         if self.holds_writes() { self.pause(LONG_PAUSE) } else { Ok(()) }
+    }
+
+    /// Writes the fence to the configuration file, so that it survives a restart.
+    fn persist_fence(&mut self, notify: Notify<'_>) {
+        let Some(value) = self.setting.filter(|_| self.is_fenced) else { return };
+        if let Err(error) = self.connection.require(&["CONFIG", "REWRITE"]) {
+            notify(&format!(
+                "a restart would remove the fence: {error}; start that Redis only with \
+                 --{FENCE_SETTING} {}",
+                value + FENCE_REPLICAS
+            ));
+        }
     }
 
     fn configure(&mut self, value: u64) -> Result<(), Error> {

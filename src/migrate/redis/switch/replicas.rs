@@ -15,6 +15,7 @@ pub(super) fn connect(
 ) -> Result<Vec<Result<Connection, Error>>, Error> {
     let Some(root) = primary.info("replication")? else { return Ok(Vec::new()) };
     let (mut pending, mut known, mut replicas) = (addresses(&root), BTreeSet::new(), Vec::new());
+    pending.extend(disconnected(primary, &pending)?);
     while let Some(address) = pending.pop() {
         if !known.insert(address.clone()) {
             continue;
@@ -32,12 +33,36 @@ pub(super) fn connect(
     Ok(replicas)
 }
 
+/// Returns the replicas that a Redis Cluster lists for a primary, if some are not `connected`.
+fn disconnected(primary: &mut Connection, connected: &[String]) -> Result<Vec<String>, Error> {
+    if primary.info_number("cluster", "cluster_enabled")? != Some(1) {
+        return Ok(Vec::new());
+    }
+    let reply = primary.require(&["CLUSTER", "NODES"])?;
+    let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
+    let nodes = Vec::from_iter(
+        text.lines().filter_map(|line| line.split(' ').collect::<Vec<_>>().first_chunk().copied()),
+    );
+    let own = nodes.iter().find(|[_, _, flags, _]| flags.contains("myself")).map(|[id, ..]| id);
+    let replicas = nodes.iter().filter(|[.., primary]| Some(primary) == own);
+    let listed = Vec::from_iter(replicas.filter_map(|[_, address, ..]| {
+        let (host, port) = address.split_once('@')?.0.rsplit_once(':')?;
+        Some(join(host, port))
+    }));
+    // The two lists can have different addresses for one replica.
+    Ok(if listed.len() > connected.len() { listed } else { Vec::new() })
+}
+
+fn join(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// Returns the replicas in `INFO replication`. An import announces no port, and is left out.
 fn addresses(info: &Info) -> Vec<String> {
     let address = |line: &str| {
         let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name));
         let (host, port) = (field("ip=")?, field("port=").filter(|port| *port != "0")?);
-        Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+        Some(join(host, port))
     };
     info.fields().filter_map(|(_, line)| address(line)).collect()
 }
@@ -49,6 +74,8 @@ pub(in crate::redis) fn unfence(endpoint: &Endpoint, nodes: &mut Nodes) -> Resul
         for mut replica in connect(endpoint, primary)?.into_iter().flatten() {
             if let Some(value) = fenced_setting(&mut replica)? {
                 replica.require(&["CONFIG", "SET", FENCE_SETTING, &value.to_string()])?;
+                // The switch has written the fence to the file, unless this fails.
+                replica.try_call(&["CONFIG", "REWRITE"])?;
             }
         }
     }

@@ -12,10 +12,10 @@ use kvorum_commands::ExportOptions;
 use kvorum_core::{Instant, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{EXPORT_IDLE_MAX, EXPORTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
-use kvorum_protocol::resp::encode_bulk;
+use kvorum_protocol::resp::{Reply, encode_bulk};
 use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
 use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
+use kvorum_storage::snapshot::{Downgrade, Export, Extras, SnapshotError, snapshot_name};
 use mio::Waker;
 
 use super::EVICTED;
@@ -36,7 +36,7 @@ pub enum Format {
 pub enum StreamReply {
     /// The stream is ready, with the snapshot of this index.
     Begun(LogIndex),
-    /// A part of an export, as a RESP bulk string.
+    /// A part of an export, as a RESP bulk string, or its extras.
     Lines(Vec<u8>),
     /// A part of a downgraded snapshot.
     Part {
@@ -239,6 +239,17 @@ fn failed(error: SnapshotError) -> StreamReply {
     StreamReply::Failed(ErrorCode::Busy, format!("{error}; try another node"))
 }
 
+/// Encodes an array of the counts, the indexes, and the key and the code of each library.
+fn encode_extras(Extras { leased, etcd, consul, users, indexes, libraries }: &Extras) -> Vec<u8> {
+    let (counts, libraries) = ([leased, etcd, consul, users], libraries.as_flattened());
+    let mut out = Vec::new();
+    let mut reply = Reply::neutral(&mut out, usize::MAX);
+    reply.array(counts.len() + 1 + libraries.len());
+    counts.into_iter().for_each(|count| reply.unsigned(*count));
+    std::iter::once(indexes).chain(libraries).for_each(|bytes| reply.bulk(bytes));
+    out
+}
+
 fn has_newer_types() -> StreamReply {
     let message = "the data includes collections, streams, etcd keys, Memcached items or Consul \
                    data that this kvorum command line cannot read; upgrade the command line";
@@ -260,6 +271,8 @@ struct Converter<'a> {
     taken: usize,
     /// The number of bytes sent in all.
     offset: u64,
+    /// The extras of an export, if they are requested and not sent yet.
+    extras: Option<Extras>,
 }
 
 impl<'a> Converter<'a> {
@@ -269,19 +282,25 @@ impl<'a> Converter<'a> {
         format: Format,
         index: LogIndex,
     ) -> Result<Converter<'a>, StreamReply> {
+        let mut extras = None;
         let source = match format {
             Format::Export(options) => {
-                Source::Export(Export::open(disk, name, options, None).map_err(failed)?)
+                let mut export = Export::open(disk, name, options, None).map_err(failed)?;
+                extras = options.includes_extras.then(|| std::mem::take(&mut export.extras));
+                Source::Export(export)
             }
             Format::Downgrade(version) => {
                 let source = Downgrade::open(disk, name, version).map_err(failed)?;
                 Source::Downgrade(source.ok_or_else(has_newer_types)?)
             }
         };
-        Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0 })
+        Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0, extras })
     }
 
     fn next(&mut self, read: Option<SnapshotRead>) -> Result<StreamReply, StreamReply> {
+        if let Some(extras) = self.extras.take_if(|_| read.is_none()) {
+            return Ok(StreamReply::Lines(encode_extras(&extras)));
+        }
         let index = self.index;
         match (&self.source, read) {
             (Source::Export(_), None) => Ok(match self.take(usize::MAX).map_err(failed)? {
@@ -306,14 +325,14 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Ends an export. An empty part comes first if it has omitted Consul's records, and two empty
-    /// lines if it has omitted search indexes.
+    /// Ends an export. Without `EXTRAS`, an empty part comes first if it has omitted Consul's
+    /// records, and two empty lines if it has omitted search indexes.
     fn end_export(&mut self) -> StreamReply {
         let Source::Export(export) = &mut self.source else { return StreamReply::End };
-        if std::mem::take(&mut export.omits_indexes) {
+        if !std::mem::take(&mut export.extras.indexes).is_empty() {
             return StreamReply::Lines(b"$2\r\n\n\n\r\n".into());
         }
-        if std::mem::take(&mut export.omits_consul) {
+        if std::mem::take(&mut export.extras.consul) > 0 {
             return StreamReply::Lines(b"$0\r\n\r\n".into());
         }
         StreamReply::End

@@ -93,7 +93,7 @@ impl Writer {
             Content::Absent => return redis.remove(database, key),
             Content::String => Value::String(bytes),
             Content::FlaggedString => {
-                redis.count_loss(Loss::Flags, key);
+                redis.lose(Loss::Flags, database, key)?;
                 Value::String(bytes)
             }
             Content::Packed(kind) => {
@@ -128,11 +128,7 @@ impl Writer {
         let (has_field_ttls, has_ids) = (redis.has_field_ttls, redis.has_idempotent_ids());
         match copy.and_then(|copy| edits::commands(key, &copy, &value, has_field_ttls, has_ids)) {
             Some(commands) => {
-                redis.count_lost_ids(&name.1, Value::Collection(CollectionRef::Large(&value)));
-                if !redis.has_field_ttls && CollectionRef::Large(&value).first_deadline().is_some()
-                {
-                    redis.count_loss(Loss::FieldTtls, &name.1);
-                }
+                redis.check_losses(name.0, &name.1, CollectionRef::Large(&value))?;
                 self.edited.insert(name, Edited { commands, expires_at, value });
                 Ok(())
             }

@@ -26,7 +26,7 @@ use super::ledger::{Ledger, State};
 use super::shard::Progress;
 use crate::groups::Groups;
 use crate::redis::copy::{check_database, skipper};
-use crate::redis::indexes::{HIDDEN_OPTIONS, Indexes, ONLY_DATABASE_0};
+use crate::redis::indexes::{Indexes, ONLY_DATABASE_0};
 use crate::redis::psync::Offset;
 use crate::redis::replay::{call_bytes, defines_index, is, translate};
 use crate::redis::restore::Restore;
@@ -210,8 +210,13 @@ impl<'a, 'c> Applier<'a, 'c> {
                 self.skip(words, &ONLY_DATABASE_0)?;
             }
             [_, name, ref rest @ ..] if defines_index(words) => {
-                if rest.iter().any(|it| is(it, "PHONETIC") || is(it, "TEMPORARY")) {
-                    (self.context.notify)(HIDDEN_OPTIONS);
+                // A field can have these names too, but is followed by its type.
+                let is_lost = |[option, argument]: &[&[u8]; 2]| {
+                    is(option, "PHONETIC") && argument.starts_with(b"dm:")
+                        || is(option, "TEMPORARY") && argument.iter().all(u8::is_ascii_digit)
+                };
+                if rest.array_windows().any(is_lost) {
+                    self.skip(words, &"kvorum lacks the options PHONETIC and TEMPORARY")?;
                 }
                 self.copy_indexes(Some(name))?;
             }
