@@ -31,13 +31,13 @@ fn has_option(value: &[u8]) -> bool {
 fn ends_in_option<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> bool {
     let (Some(last), Some(previous)) = (words.next(), words.next()) else { return false };
     let earlier = words.next();
-    // "my ex wife" and "what you get" are sentences, so these words count only in upper case, or
-    // where Redis would accept them.
+    // "my ex wife", "what you get" and "love you xx" are sentences, so these words count only in
+    // upper case, or where Redis would accept them.
     let is_upper = |word: &[u8]| word.iter().all(u8::is_ascii_uppercase);
     let is_time = |word: &[u8]| matches!(word, [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..]);
     if is_among(last, &FLAGS) {
         return is_upper(last)
-            || !is_among(last, &["GET"])
+            || !is_among(last, &["GET", "XX"])
             || earlier.is_none_or(|it| is_among(it, &TIMES) || is_among(it, &COMPARISONS))
             || is_among(previous, &FLAGS);
     }
@@ -64,7 +64,7 @@ mod tests {
             assert!(ends_in_set_option(value.as_bytes()), "{value}");
         }
         let text = "|NX| NX|EX 60|my ex wife|my ex|what you get|\"v EX 5\"|'v NX'|NX is a flag|\
-                    {\"a\": \"b NX\"}";
+                    {\"a\": \"b NX\"}|love you xx";
         for value in text.split('|') {
             assert!(!ends_in_set_option(value.as_bytes()), "{value}");
         }
