@@ -70,7 +70,9 @@ pub use classify::blocking::{Pop, blocking_of, each_push};
 pub use classify::each_read_key;
 pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
 pub use classify::observed::{AuditClass, Observed, would_log_password};
-pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
+pub use classify::read_only::{
+    FOLLOWED_PREFIX, conflicts_with_import, is_write_command, may_begin_import,
+};
 pub use classify::replies::Returned;
 pub use classify::values::each_needed_value;
 pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_script};

@@ -157,6 +157,29 @@ fn an_export_that_is_cut_off_anywhere_needs_a_flag() {
 }
 
 #[test]
+fn functions_and_indexes_are_exported_only_with_their_permissions() {
+    let code = "#!lua name=secret\nredis.register_function('f', function() return 7 end)";
+    for (create, permission) in [
+        (&["FUNCTION", "LOAD", code][..], "function|list"),
+        (&["FT.CREATE", "secret", "SCHEMA", "t", "TAG"], "ft._definitions"),
+    ] {
+        let server = Server::start(&[]);
+        let mut redis = Resp::connect(server.address());
+        ask(&mut redis, "ACL SETUSER ada on nopass ~* +@read -ft._definitions");
+        assert!(lines(&server, "export --user ada -").is_empty());
+        redis.ask(create);
+        let refused = run(&server, "export --user ada -");
+        assert!(!refused.status.success());
+        assert!(String::from_utf8(refused.stderr).unwrap().contains(permission));
+        for flag in ["--keys-only", "--skip-unsupported"] {
+            assert!(lines(&server, &format!("export --user ada {flag} -")).is_empty());
+        }
+        ask(&mut redis, &format!("ACL SETUSER ada +{permission}"));
+        assert!(lines(&server, "export --user ada -").concat().contains("secret"));
+    }
+}
+
+#[test]
 fn an_export_has_the_functions_and_names_the_users() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     let mut redis = Resp::connect(source.address());

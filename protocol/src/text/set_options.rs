@@ -31,20 +31,20 @@ fn has_option(value: &[u8]) -> bool {
 fn ends_in_option<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> bool {
     let (Some(last), Some(previous)) = (words.next(), words.next()) else { return false };
     let earlier = words.next();
-    // "my ex wife", "what you get" and "love you xx" are sentences, so these words count only in
-    // upper case, or where Redis would accept them.
-    let is_upper = |word: &[u8]| word.iter().all(u8::is_ascii_uppercase);
-    let is_time = |word: &[u8]| matches!(word, [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..]);
-    if is_among(last, &FLAGS) {
-        return is_upper(last)
-            || !is_among(last, &["GET", "XX"])
-            || earlier.is_none_or(|it| is_among(it, &TIMES) || is_among(it, &COMPARISONS))
-            || is_among(previous, &FLAGS);
+    if !is_among(last, &FLAGS) {
+        return earlier.is_some() && takes_argument(previous, last);
     }
-    // An empty shell variable leaves an option without its argument.
-    let lacks_argument = is_upper(last) && (is_among(last, &TIMES) || is_among(last, &COMPARISONS));
-    let has_time = is_among(previous, &TIMES) && (is_upper(previous) || is_time(last));
-    lacks_argument || earlier.is_some() && (has_time || is_among(previous, &COMPARISONS))
+    // "what you get" and "love you xx" are sentences, so these words count only in upper case, or
+    // where Redis would accept them.
+    last.iter().all(u8::is_ascii_uppercase)
+        || !is_among(last, &["GET", "XX"])
+        || earlier.is_none_or(|option| takes_argument(option, previous))
+        || is_among(previous, &FLAGS)
+}
+
+fn takes_argument(option: &[u8], argument: &[u8]) -> bool {
+    let is_number = !argument.is_empty() && argument.iter().all(u8::is_ascii_digit);
+    is_among(option, &TIMES) && is_number || is_among(option, &COMPARISONS)
 }
 
 fn is_among(word: &[u8], names: &[&str]) -> bool {
@@ -58,13 +58,13 @@ mod tests {
     #[test]
     fn options_are_told_from_text() {
         let options = "abc EX 60|two words px 5 |you NX|v\tnx|v EX 60 xx|v GET|v get|v nx get|\
-                       v ex 5 get|v IFEQ old|v ifdne 0a|v IFEQ 'a b'|\"a b\" KEEPTTL|v NX EX|\
-                       v EX $TTL|v ex -1|v ex 1.5|it's NX";
+                       v ex 5 get|v IFEQ old|v ifdne 0a|v IFEQ 'a b'|\"a b\" KEEPTTL|it's NX";
         for value in options.split('|') {
             assert!(ends_in_set_option(value.as_bytes()), "{value}");
         }
         let text = "|NX| NX|EX 60|my ex wife|my ex|what you get|\"v EX 5\"|'v NX'|NX is a flag|\
-                    {\"a\": \"b NX\"}|love you xx";
+                    {\"a\": \"b NX\"}|love you xx|my ex will get|Honda Civic EX|12 PX|v ex -1|\
+                    v ex 1.5|{\"model\":\"Honda Civic EX sedan\"}|{\"a\":\"width px 100\"}";
         for value in text.split('|') {
             assert!(!ends_in_set_option(value.as_bytes()), "{value}");
         }

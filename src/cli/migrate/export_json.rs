@@ -11,6 +11,7 @@ use kvorum_storage::snapshot::{Export, Extras};
 use serde_json::json;
 
 use super::export::{ExportFlags, Output, Snapshot};
+use super::omissions;
 use super::values::Shared;
 use crate::Error;
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
@@ -184,6 +185,11 @@ impl Json<'_, '_> {
     /// Writes a group's libraries and indexes, and reports its other extras.
     fn add_extras(&mut self, extras: &Extras) -> Result<(), Error> {
         self.all.check_export(self.flags, extras)?;
+        if extras.withheld > 0 && self.output.is_some() && !self.flags.keys_only {
+            let what = "the export omits function libraries or search indexes, which need \
+                        +function|list and +ft._definitions, or else --keys-only";
+            omissions::unsupported(self.flags.skip_unsupported, what)?;
+        }
         let text = |bytes: &[u8]| of_reply(&Value::Bytes(bytes.to_vec()));
         for [key, code] in &extras.libraries {
             if self.all.add_library(key, code) {
@@ -210,7 +216,9 @@ impl Json<'_, '_> {
 /// Decodes the first part of an export with `EXTRAS`.
 fn decode_extras(part: &Value) -> Option<Extras> {
     let Value::Array(fields) = part else { return None };
-    let [leased, etcd, consul, users, indexes, libraries @ ..] = &fields[..] else { return None };
+    let [leased, etcd, consul, users, withheld, indexes, libraries @ ..] = &fields[..] else {
+        return None;
+    };
     let count = |field: &Value| u64::try_from(field.as_integer()?).ok();
     let bytes = |field: &Value| field.as_bytes().map(Vec::from);
     let libraries =
@@ -220,6 +228,7 @@ fn decode_extras(part: &Value) -> Option<Extras> {
         etcd: count(etcd)?,
         consul: count(consul)?,
         users: count(users)?,
+        withheld: count(withheld)?,
         indexes: bytes(indexes)?,
         libraries: libraries.collect::<Option<_>>()?,
     })

@@ -31,7 +31,7 @@ pub(crate) enum RedisVersion {
     /// Also keeps arrays, and encodes streams as this release does
     #[value(name = "8.8")]
     Redis8_8,
-    /// Like 7.0, but keeps JSON documents even with --skip-unsupported
+    /// Like 7.0, but keeps JSON documents
     #[value(name = "valkey-8")]
     Valkey8,
     /// Also keeps the TTLs of hash fields, and encodes streams as this release does
@@ -63,9 +63,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                 let kind = if let Value::Collection(it) = value { Some(it.kind()) } else { None };
                 // A server without the module refuses the whole file.
                 let loss = match (kind, version) {
-                    (Some(Kind::Json), Redis7_0)
-                        if flags.skip_unsupported || flags.redis_version.is_some() =>
-                    {
+                    (Some(Kind::Json), Redis7_0) if flags.redis_version.is_some() => {
                         Some(Loss::Documents)
                     }
                     (Some(Kind::Bloom), _) if !matches!(version, Redis7_4 | Redis8_8) => {
@@ -103,7 +101,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
     if has_documents && matches!(version, Redis7_0) {
         warn(
             "the file has JSON documents, so only a server with a JSON module loads it; \
-              --skip-unsupported leaves them out",
+              --redis-version 7.0 with --skip-unsupported leaves them out",
         );
     }
     for (loss, (count, name)) in losses {

@@ -40,10 +40,12 @@ pub(super) fn groups(is_accepted: bool, maps: &[&Map]) -> Result<(), Error> {
     partial(is_accepted, what)
 }
 
-/// Reports the extras that only a restore brings back, all in one line.
-pub(super) fn extras(is_accepted: bool, extras: &Extras) -> Result<(), Error> {
+/// Reports the extras that only a restore brings back, all in one line. `lease_hint` follows the
+/// number of leased keys.
+pub(super) fn extras(is_accepted: bool, extras: &Extras, lease_hint: &str) -> Result<(), Error> {
+    let leased = counted(extras.leased, "lock or leased key", "locks or leased keys");
     let kinds = [
-        (extras.leased, counted(extras.leased, "lock or leased key", "locks or leased keys")),
+        (extras.leased, leased + lease_hint),
         (extras.etcd, format!("the etcd keyspace ({})", counted(extras.etcd, "key", "keys"))),
         (extras.consul, "Consul's catalog and sessions".to_owned()),
     ];

@@ -618,7 +618,7 @@ fn check_omissions(flags: &RecoverFlags, all: &mut Shared, extras: &Extras) -> R
     }
     let of_keys = Extras { leased: extras.leased, ..Extras::default() };
     let is_selection = flags.has_filter() || flags.functions;
-    omissions::extras(flags.skip_unsupported, if is_selection { &of_keys } else { extras })
+    omissions::extras(flags.skip_unsupported, if is_selection { &of_keys } else { extras }, "")
 }
 
 pub(super) fn memory_bytes(name: &[u8], value: Value<'_>) -> u64 {

@@ -110,7 +110,8 @@ impl Shared {
             warn("note: an export omits users; `kvorum backup` includes them");
         }
         let leased = if flags.include_leased { 0 } else { extras.leased };
-        omissions::extras(flags.skip_unsupported, &Extras { leased, ..extras.clone() })
+        let hint = if flags.following.follow { "" } else { " (see --include-leased)" };
+        omissions::extras(flags.skip_unsupported, &Extras { leased, ..extras.clone() }, hint)
     }
 
     /// Returns whether no earlier group has a library with this key.

@@ -1,6 +1,7 @@
 //! Classifies the writes that are refused while `kvorum import` follows a Redis. The next full copy
 //! would erase them, and the source's later commands would compute other results.
 
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::Args;
 
@@ -8,7 +9,7 @@ use crate::keyspace::Target;
 use crate::spec::CommandSpec;
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Reach, Role};
-use crate::table::resolve_in;
+use crate::table::{find, resolve_in};
 use crate::words::is;
 
 /// Starts the name of each import position of a followed Redis.
@@ -60,6 +61,12 @@ fn advanced_name(call: Call<'_>) -> Option<&[u8]> {
     let mut words = call.iter();
     let mut is_next = |name| words.next().is_some_and(|word| is(word, name));
     (call.len() == 6 && is_next("IMPORT") && is_next("ADVANCE")).then(|| words.next())?
+}
+
+/// Returns whether the command with this full name, `set` or `function|load`, changes data.
+#[must_use]
+pub fn is_write_command(full_name: &[u8]) -> bool {
+    find(full_name, NEWEST).is_some_and(changes_data)
 }
 
 /// Returns whether a command changes keys or functions. The end of a lease counts as expiry.

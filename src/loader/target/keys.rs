@@ -58,9 +58,10 @@ pub(super) fn split(
     name: &[u8],
     value: Value<'_>,
     limits: Limits,
+    now_ms: Option<u64>,
     take: &mut dyn FnMut(&Part) -> Result<(), TargetError>,
 ) -> Result<usize, Error> {
-    let parts = Parts::new(name, limits, take);
+    let parts = Parts::new(name, limits, now_ms, take);
     match value {
         Value::String(string) => Ok(parts.string(&string, None).map(|()| 0)?),
         Value::Opaque(value) => {
@@ -88,7 +89,7 @@ pub fn commands_of(key: Key<'_>, limits: Limits, add: Add<'_>) -> Result<usize, 
         return Ok(0);
     }
     add(&[b"DEL", &key.name]);
-    let lost = split(&key.name, key.value, limits, &mut |part| {
+    let lost = split(&key.name, key.value, limits, None, &mut |part| {
         part.commands(&key.name, add);
         Ok(())
     })?;

@@ -457,10 +457,21 @@ impl Target {
         let (client, is_sharded) = (&self.groups.clients()[group], self.groups.map().is_some());
         let mut upload = Upload::new(client, database, name.clone(), staging, is_sharded)
             .keeping_existing(self.mode == Mode::KeepExisting);
-        let lost = split(&name, value, limits, &mut |part| {
+        // Under a guard, a later command may extend the TTL of a field.
+        let now_ms = (self.empty.writes.calls() == 0).then(unix_time_ms);
+        let mut has_parts = false;
+        let lost = split(&name, value, limits, now_ms, &mut |part| {
+            if part.is_empty() {
+                return Ok(());
+            }
+            has_parts = true;
             let written = upload.write(part.is_lasting, &mut |key, add| part.commands(key, add));
             written.map(|warning| self.warnings.extend(warning)).map_err(failed)
         })?;
+        // All fields have expired, so a commit could only delete an existing key.
+        if !has_parts {
+            return Ok(());
+        }
         if !upload.commit(|key, add| expire(key, expires_at, add)).map_err(failed)? {
             self.counts.kept_keys += 1;
         } else if lost > 0 {

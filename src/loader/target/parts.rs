@@ -44,6 +44,11 @@ pub struct Part {
 }
 
 impl Part {
+    /// Returns whether the part has no commands.
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
     /// Adds the commands that append this part to `key`.
     pub fn commands(&self, key: &[u8], add: Add<'_>) {
         let commands = std::iter::once(&self.variadic).chain(&self.others);
@@ -63,6 +68,8 @@ pub struct Parts<'t, E> {
     /// The most bytes of an argument that can be split.
     argument_bytes_max: usize,
     dialect: Dialect,
+    /// Hash fields that have expired by this Unix time are left out.
+    now_ms: Option<u64>,
     take: &'t mut dyn FnMut(&Part) -> Result<(), E>,
 }
 
@@ -70,13 +77,14 @@ impl<'t> Parts<'t, TargetError> {
     pub(super) fn new(
         key: &[u8],
         limits: Limits,
+        now_ms: Option<u64>,
         take: &'t mut dyn FnMut(&Part) -> Result<(), TargetError>,
     ) -> Self {
         // An upload repeats the key in its checks and in its own commands.
         let available =
             limits.request_bytes_max().saturating_sub(8 * key.len() + REQUEST_OVERHEAD_BYTES);
         let argument_bytes_max = limits.value_bytes_max.min(available).max(1);
-        Parts { argument_bytes_max, ..Parts::for_redis(key, Dialect::Redis8_8, take) }
+        Parts { argument_bytes_max, now_ms, ..Parts::for_redis(key, Dialect::Redis8_8, take) }
     }
 
     /// Returns the number of pending entries that could not be stored.
@@ -126,7 +134,7 @@ impl<'t, E> Parts<'t, E> {
         take: &'t mut dyn FnMut(&Part) -> Result<(), E>,
     ) -> Self {
         let (part, command_bytes) = (Part::default(), key.len() + COMMAND_OVERHEAD_BYTES);
-        Parts { part, command_bytes, argument_bytes_max: PART_BYTES, dialect, take }
+        Parts { part, command_bytes, argument_bytes_max: PART_BYTES, dialect, now_ms: None, take }
     }
 
     /// Splits a string, or the bytes of an `opaque` kind, which only kvorum can convert.
@@ -163,6 +171,11 @@ impl<'t, E> Parts<'t, E> {
         let (name, value) = (element.name().to_vec(), element.value());
         let mut deadline = None;
         let (command, arguments) = match element {
+            Element::Field(Field { deadline: Some(at), .. })
+                if self.now_ms.is_some_and(|now| at <= now) =>
+            {
+                return Ok(());
+            }
             Element::Field(field) => {
                 deadline = field.deadline;
                 ("HSET", [Some(name), Some(value.to_vec())])

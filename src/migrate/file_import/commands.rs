@@ -23,7 +23,7 @@ pub(super) fn convert(
     target: (Limits, Rules),
     screen: &mut Screen,
     add: AddTo<'_>,
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     let database = write.checked_database()?;
     let mut trim = |bounds: &[&[u8]]| {
         let words = [&[&b"IMPORT"[..], b"FLUSHSLOTS"], bounds].concat();
@@ -36,12 +36,13 @@ pub(super) fn convert(
         }
         [name, verb, ..]
             if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-        _ => convert_plain(write, target, screen, &mut |words| add(database, words))?,
+        _ => return convert_plain(write, target, screen, &mut |words| add(database, words)),
     }
-    Ok(())
+    Ok(0)
 }
 
-/// Calls `add` with the commands that have the effect of a write.
+/// Calls `add` with the commands that have the effect of a write. Returns the number of a stream's
+/// pending entries that they lose.
 ///
 /// # Errors
 /// kvorum lacks the command, or it is too large. Nothing was added, unless the error is in a large
@@ -51,7 +52,7 @@ fn convert_plain(
     (limits, rules): (Limits, Rules),
     screen: &mut Screen,
     add: Add<'_>,
-) -> Result<(), Error> {
+) -> Result<u64, Error> {
     let unsupported = |what: String| Error::File(write.error(Problem::Unsupported(what)));
     let bytes_max = limits.request_bytes_max() - REQUEST_OVERHEAD_BYTES;
     let key_bytes = write.words.get(1).map_or(0, |key| key.len());
@@ -63,7 +64,7 @@ fn convert_plain(
         let mut chunks = value.chunks(value_bytes_max.max(1));
         add(&[&[name, key, chunks.next().unwrap_or_default()], options].concat());
         chunks.for_each(|chunk| add(&[b"APPEND", key, chunk]));
-        return Ok(());
+        return Ok(0);
     }
     if let Some(restore) = Restore::of(write.words)
         && (restore.payload.len() > value_bytes_max || restore.is_newer())
@@ -88,7 +89,7 @@ fn convert_plain(
         }
     });
     checked.map_err(unsupported)?;
-    translated.map_err(|what| write.error(Problem::Unreadable(what)).into())
+    translated.map(|()| 0).map_err(|what| write.error(Problem::Unreadable(what)).into())
 }
 
 /// Receives a command and the position of its group.

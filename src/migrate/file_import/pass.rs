@@ -7,6 +7,7 @@ use super::Options;
 use super::commands::{convert, route};
 use super::loader::Loader;
 use crate::groups::Groups;
+use crate::redis::restore::LOST_PENDING;
 use crate::redis::unsupported::Screen;
 use crate::target::{Checker, Error};
 use crate::unix_time_ms;
@@ -225,9 +226,12 @@ impl<'t> Pass<'t> {
                     }
                 });
             });
-        stored.and(converted)?;
+        let lost = stored.and(converted)?;
         routed.map_err(|what| Error::refused(format!("offset {}: {what}", write.offset)))?;
         self.summary.commands += 1;
+        if lost > 0 {
+            return Err(write.error(Problem::Unsupported(LOST_PENDING.into())).into());
+        }
         Ok(())
     }
 

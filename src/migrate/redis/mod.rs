@@ -30,7 +30,7 @@ use crate::target::TargetError;
 pub use crate::stop::Stop;
 pub use connection::Endpoint;
 pub use copy::copy;
-pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
+pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export, has_export};
 pub use export::{Destination, cause_of};
 pub use follow::{FollowEnd, HOLD, Phase, Status, finish, follow};
 pub use indexes::Indexes;

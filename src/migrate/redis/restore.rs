@@ -8,6 +8,10 @@ use super::replay::is;
 use crate::target::{Add, Error, commands_of};
 use crate::unix_time_ms;
 
+/// The reason why a stream lacks some of its pending entries.
+pub(crate) const LOST_PENDING: &str =
+    "the pending entries of deleted stream entries do not fit in --value-bytes-max";
+
 /// The arguments of a `RESTORE` that has succeeded on the source.
 pub(crate) struct Restore<'a> {
     pub(crate) key: &'a [u8],
@@ -34,16 +38,22 @@ impl<'a> Restore<'a> {
     }
 
     /// Adds commands that store the value, that each fit in a request, and that do not depend on
-    /// the version of the payload.
+    /// the version of the payload. Returns the number of pending entries that they lose.
     ///
     /// # Errors
     /// The payload is invalid or unsupported. Some parts of a large value may have been added.
-    pub(crate) fn commands(&self, database: u8, limits: Limits, add: Add<'_>) -> Result<(), Error> {
+    pub(crate) fn commands(
+        &self,
+        database: u8,
+        limits: Limits,
+        add: Add<'_>,
+    ) -> Result<u64, Error> {
         let place = (database, self.key, self.expires_at);
+        let mut lost = 0;
         let read = RdbReader::read_payload(place, self.payload, limits, |key| {
-            commands_of(key, limits, add).map(drop)
+            commands_of(key, limits, add).map(|count| lost = count as u64)
         });
-        read.map_err(|error| match error {
+        read.map(|()| lost).map_err(|error| match error {
             Error::File(error) if error.is_truncated() => {
                 FileError { problem: Problem::Damaged("a short DUMP payload"), ..error }.into()
             }

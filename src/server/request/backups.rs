@@ -106,7 +106,13 @@ impl ClientState {
         let to = self.reply_to(turn, tag, Group::Other);
         turn.group.request_snapshot(match command {
             ExportCommand::Begin(options) => {
-                SnapshotRequest::BeginStream(to, Format::Export(options))
+                let permits = |words: &[&[u8]]| {
+                    self.access.passes(|user| user.permits_words(words, 0).is_ok())
+                };
+                let may_read_libraries = permits(&[b"FUNCTION", b"LIST", b"WITHCODE"]);
+                let may_read_indexes = permits(&[b"FT._DEFINITIONS"]);
+                let format = Format::Export { options, may_read_libraries, may_read_indexes };
+                SnapshotRequest::BeginStream(to, format)
             }
             ExportCommand::Next => {
                 self.waiting_bytes += SNAPSHOT_CHUNK_BYTES_MAX;

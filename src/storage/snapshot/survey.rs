@@ -22,6 +22,8 @@ pub struct Extras {
     pub consul: u64,
     /// The number of users and roles.
     pub users: u64,
+    /// The number of function libraries and index records that the user may not read.
+    pub withheld: u64,
     /// The record of the search indexes, or nothing.
     pub indexes: Vec<u8>,
     /// The key and the code of each function library.

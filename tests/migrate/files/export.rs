@@ -10,6 +10,17 @@ use crate::support::program;
 use crate::support::server::Server;
 
 #[test]
+fn only_a_named_version_leaves_out_documents() {
+    let server = Server::start(&[]);
+    run(&mut connect(server.address()), "JSON.SET doc $ [1]; LOCK job 3600000 me");
+    let document = module("ReJSON-RL", 3, "[1]");
+    let has_document =
+        |flags| export(&server, flags).stdout.windows(document.len()).any(|it| it == document);
+    assert!(has_document(&["--skip-unsupported"][..]));
+    assert!(!has_document(&["--skip-unsupported", "--redis-version=7.0"][..]));
+}
+
+#[test]
 fn an_export_names_what_redis_cannot_represent() {
     let server = Server::start(&[]);
     let client = &mut connect(server.address());
@@ -19,7 +30,11 @@ fn an_export_names_what_redis_cannot_represent() {
     );
     run(client, &format!("SET later 1 PXAT {LATER}; SWAPDB 0 3"));
     let refuse = |flag| Ran::of(spawn(server.address(), &["export", "--format=rdb", "-", flag]));
-    refuse("--redis-version=7.4").fails(&["omits 1 lock", "--skip-unsupported"]);
+    refuse("--redis-version=7.4").fails(&[
+        "omits 1 lock",
+        "--include-leased",
+        "--skip-unsupported",
+    ]);
     refuse("--include-leased").fails(&["lose their TTLs", "--redis-version 7.4"]);
     let empty = Source::start("redis-server", &[]);
     let url = format!("redis://{}", empty.redis.address());

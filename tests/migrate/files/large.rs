@@ -81,6 +81,11 @@ fn a_string_and_groups_that_exceed_a_request_arrive_whole() {
 
     run(&mut source.client(), "XDEL jobs 99");
     import(&server, &[], &source.save()).warns(r#"stream "jobs" lost 1 pending"#);
+    let payload: Vec<u8> = ask(&mut source.client(), "DUMP jobs");
+    let aof = crate::support::resp::encode(&[b"RESTORE", b"jobs", b"0", &payload]);
+    import_file(&server, &["--replace"], &aof).fails(&["pending entries", "--skip-unsupported"]);
+    import_file(&server, &["--replace", "--skip-unsupported"], &aof).warns("pending entries");
+    assert_eq!(ask::<u8>(client, "XLEN jobs"), 95);
     run(&mut source.client(), "XGROUP DESTROY jobs g");
     import(&server, &[], &source.save()).line();
     assert_equal(source.client(), connect(server.address()), Release::Redis7);

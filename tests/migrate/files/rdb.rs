@@ -8,7 +8,7 @@ use kvorum_formats::{FileError, Input, RdbReader, Record, Value};
 use super::contents::{Release, assert_equal};
 use super::data::{expiry, fill, list_key, noise, rdb, string, string_key};
 use super::{
-    Ran, Source, ask, connect, export, gzip, import, import_file, import_pipe, run, spawn,
+    Ran, Source, ask, connect, export, gzip, import, import_file, import_pipe, run, spawn, text,
 };
 use crate::support::ports::free_address;
 use crate::support::program;
@@ -53,6 +53,23 @@ fn an_expired_or_empty_key_leaves_the_existing_one() {
     ask::<()>(client, "MSET expired live empty live");
     import_file(&server, &[], &old_file()).line();
     assert_eq!(ask::<Vec<String>>(client, "MGET expired empty"), ["live", "live"]);
+}
+
+#[test]
+fn a_large_hash_whose_fields_have_expired_leaves_the_existing_key() {
+    // The earliest expiry time and the length come first, then each field after its relative TTL.
+    let field = |n: u8| [vec![1], string([n]), string("v".repeat(100_000))].concat();
+    let fields = Vec::from_iter((0..40).flat_map(field));
+    let hash = [vec![24], string("k"), 1_u64.to_le_bytes().into(), vec![40], fields].concat();
+    let server = Server::start(&[]);
+    let client = &mut connect(server.address());
+    run(client, "SET k live; ACL SETUSER in-place on >secret ~* +@all -rename");
+    let password = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&password, "secret").unwrap();
+    for flags in [&[][..], &["--user", "in-place", "--password-file", text(password.path())]] {
+        import_file(&server, flags, &rdb(12, &[&hash])).line();
+        assert_eq!(ask::<String>(client, "GET k"), "live");
+    }
 }
 
 #[test]

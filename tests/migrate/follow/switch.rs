@@ -48,13 +48,15 @@ fn a_redis_whose_writers_the_user_has_paused_is_copied_and_followed() {
 }
 
 #[test]
-fn the_fence_is_saved_and_reaches_a_replica_that_returns() {
+fn the_fence_is_saved_on_request_and_reaches_a_replica_that_returns() {
     let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
     let file = directory.path().join("writable.conf");
     std::fs::write(&file, "").unwrap();
     let source = Source::start(file.to_str().unwrap());
     let switch = format!("import --switch --from {}", source.url);
     cli(server.address(), &format!("{switch} --follow")).expect(0, "CONFIG REWRITE");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "");
+    cli(server.address(), &format!("{switch} --save-fence")).expect(1, "CONFIG REWRITE");
     assert!(std::fs::read_to_string(&file).unwrap().contains("min-replicas-to-write 1000000"));
     let replica = source.start_replica();
     cli(server.address(), &switch).expect(1, "only with --min-replicas-to-write 1000000");

@@ -107,6 +107,21 @@ fn a_redis_that_restarts_while_kvorum_is_unreachable_needs_replace() {
 }
 
 #[test]
+fn a_later_lock_fails_the_stop_but_not_the_resumption() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    run(server.address(), "LOCK job 3600000 me");
+    exporter.signal(Signal::TERM);
+    exporter.end().expect(1, "omits 1 lock");
+    let mut resumed = Importer::export(server.address(), &redis.url);
+    resumed.wait_for("in sync");
+    run(server.address(), "DEL job");
+    resumed.signal(Signal::TERM);
+    resumed.end().expect(0, "warning: the copy omits 1 lock");
+}
+
+#[test]
 fn a_paused_redis_is_named() {
     let (server, redis) = (Server::start(&[]), Source::start(""));
     redis.run("CLIENT PAUSE 60000 WRITE");

@@ -36,8 +36,15 @@ pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         ignores_memory_max: flags.ignore_memory_max,
         skips_unsupported: flags.skip_unsupported,
     };
-    export_json::check(flags)?;
-    let (client, stop) = (flags.client.client()?, stop_on_signal()?);
+    let client = flags.client.client()?;
+    if let Err(error) = export_json::check(flags) {
+        // The position of an interrupted export may expire before a lock is released.
+        if options.replaces || !redis::has_export(&client).map_err(failed)? {
+            return Err(error);
+        }
+        warn(format_args!("warning: {error}"));
+    }
+    let stop = stop_on_signal()?;
     let mut printed: Option<(ExportStatus, Instant)> = None;
     let mut print = |status: &ExportStatus| {
         let is_known = |(last, at): (ExportStatus, Instant)| {
@@ -59,6 +66,11 @@ pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
         let reason = format!("stopped before Redis had all writes of kvorum; to resume, {resume}");
         return Err(Error::Command(reason.into()));
     }
+    export_json::check(flags).map_err(|error| {
+        Error::Command(
+            format!("stopped, but Redis may lack data: {error}; to resume, {resume}").into(),
+        )
+    })?;
     writeln!(Stdout, "stopped in sync: {} sent", counted(status.keys, "key", "keys"))?;
     warn(format_args!("after the switch, run kvorum export --finish; to resume instead, {resume}"));
     Ok(())

@@ -44,6 +44,12 @@ pub(crate) struct RedisFlags {
     #[arg(long, requires = "from")]
     #[arg(conflicts_with_all = ["file", "scan", "dry_run", "keep_existing", "finish"])]
     pub(crate) switch: bool,
+    /// With --switch, run CONFIG REWRITE on Redis, so that it still refuses writes after a restart
+    ///
+    /// This also saves all other current settings, including passwords, to its configuration file.
+    #[arg(long, requires = "switch")]
+    #[arg(conflicts_with_all = ["file", "scan", "dry_run", "keep_existing", "finish"])]
+    save_fence: bool,
     /// Copy with SCAN and DUMP instead of PSYNC; the copy is not a point-in-time snapshot
     #[arg(long, requires = "from", conflicts_with_all = ["file", "follow"])]
     pub(crate) scan: bool,
@@ -87,7 +93,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
             let reason = "--switch alone copies nothing; add --follow, or omit --replace";
             return Err(Error::Usage(invalid("--replace", reason)));
         }
-        return switch(&source, &client, &*stop_on_signal()?);
+        return switch(&source, &client, flags.redis.save_fence, &*stop_on_signal()?);
     }
     let options = Options {
         replaces: flags.replace,
@@ -116,7 +122,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         return copy(options);
     }
     let stop = stop_on_signal()?;
-    let (outcome, switched) = follow(&source, &client, options, &stop);
+    let (outcome, switched) = follow(&source, &client, options, flags.redis.save_fence, &stop);
     match (switched, &outcome) {
         (None, _) => {}
         (Some(Err(error)), Err(_)) => warn(error),
@@ -149,6 +155,7 @@ fn follow(
     source: &Endpoint,
     client: &Client,
     options: Options,
+    saves_fence: bool,
     stop: &Stop,
 ) -> (Result<FollowEnd, redis::Error>, Option<Result<(), Error>>) {
     let mut printer = Printer { last: None, printed_at: Instant::now() };
@@ -158,7 +165,7 @@ fn follow(
             printer.print(status);
             if options.switches && status.phase >= Phase::InSync && switcher.is_none() {
                 switcher = Some(scope.spawn(|| {
-                    let switched = switch(source, client, stop);
+                    let switched = switch(source, client, saves_fence, stop);
                     stop.set();
                     switched
                 }));
@@ -171,10 +178,16 @@ fn follow(
     })
 }
 
-fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> {
+fn switch(source: &Endpoint, client: &Client, saves_fence: bool, stop: &Stop) -> Result<(), Error> {
     let (mut progress, notify) = (Progress::new("verify", "keys"), |line: &str| warn(line));
-    let switched =
-        redis::switch(source, client, stop, &notify, &mut verify::reporter(&mut progress));
+    let switched = redis::switch(
+        source,
+        client,
+        saves_fence,
+        stop,
+        &notify,
+        &mut verify::reporter(&mut progress),
+    );
     let Switched { summary, pause } = switched.map_err(failed)?;
     // The exit code reports the switch even if the reader has closed the pipe.
     let _ = verify::print(summary).and_then(|()| {

@@ -1,5 +1,6 @@
 //! Copies the data of a Redis once, shard by shard.
 
+mod activity;
 mod scan;
 
 use std::cell::Cell;
@@ -21,6 +22,7 @@ use super::{Endpoint, Error, Options, default_if_refused};
 use crate::Notify;
 use crate::groups::{Groups, if_permitted};
 use crate::target::{self, Capacity, Counts, Mode, Target};
+use activity::Activity;
 use kvorum_formats::{Bytes, Input, Record};
 
 /// Copies all keys and functions. Returns their counts, and whether a scan may have missed writes.
@@ -66,12 +68,13 @@ pub fn copy(
         begin: &mut begin,
         copied: &mut copied,
         skips: &skips,
-        has_scanned: false,
-        has_changed: false,
+        shards: &topology.shards,
+        before_scans: None,
         evicted: 0,
     };
     topology.shards.iter().try_for_each(|shard| copier.copy(shard))?;
-    let Copier { evicted, has_changed, .. } = copier;
+    let has_changed = copier.has_changed()?;
+    let evicted = copier.evicted;
     target.flush()?;
     let checked = target.check_evictions(options.ignores_memory_max);
     target.take_warnings().iter().for_each(|warning| notify(warning));
@@ -99,9 +102,9 @@ struct Copier<'a> {
     copied: &'a mut dyn FnMut(),
     /// Decides whether unsupported data is skipped.
     skips: &'a dyn Fn(&dyn Display) -> bool,
-    has_scanned: bool,
-    /// Whether a shard has taken writes during its scan.
-    has_changed: bool,
+    shards: &'a [Shard],
+    /// The activity of all shards before the first scan.
+    before_scans: Option<Vec<Activity>>,
     /// The keys that the source has evicted during the scans.
     evicted: u64,
 }
@@ -125,6 +128,16 @@ impl Copier<'_> {
         self.source.connect(&shard.address, &Arc::default())
     }
 
+    fn activity(&self) -> Result<Vec<Activity>, Error> {
+        self.shards.iter().map(|shard| Activity::of(&mut self.connect(shard)?)).collect()
+    }
+
+    /// Returns whether any shard has taken writes since the first scan began.
+    fn has_changed(&self) -> Result<bool, Error> {
+        let Some(before) = &self.before_scans else { return Ok(false) };
+        Ok(self.activity()?.iter().zip(before).any(|(now, before)| now.has_writes_since(before)))
+    }
+
     fn load_snapshot(&mut self, shard: &Shard, connection: Connection) -> Result<(), Error> {
         let Copier { client, groups, options, notify, skips, .. } = *self;
         let mut input = Input::new(connection);
@@ -138,18 +151,17 @@ impl Copier<'_> {
 
     fn scan(&mut self, shard: &Shard, connection: &mut Connection) -> Result<(), Error> {
         let Copier { client, groups, options, notify, skips, .. } = *self;
-        if !std::mem::replace(&mut self.has_scanned, true) {
+        if self.before_scans.is_none() {
+            self.before_scans = Some(self.activity()?);
             notify(
                 "copying with SCAN and DUMP: this is not a point-in-time snapshot, and misses \
                  writes made meanwhile; stop the source's writers first, and run kvorum verify",
             );
         }
         let before = connection.info_number("stats", "evicted_keys")?;
-        let writes = connection.writes()?;
         let ignores = options.ignores_memory_max;
         scan::scan_and_dump(connection, self.target, ignores, self.begin, self.copied, skips)?;
         (self.begin)()?;
-        self.has_changed |= connection.writes()? != writes;
         copy_functions(connection, shard, self.target, notify, skips)?;
         let indexes = scan_indexes(connection, shard, notify, skips)?.supported(groups, skips)?;
         indexes.store(client, options.mode, notify)?;

@@ -45,7 +45,7 @@ pub struct Destination {
     queued_bytes: usize,
     /// The aliases that an export may have created.
     aliases: Words,
-    /// The skipped indexes and aliases that are not reported yet.
+    /// The lifted fences and the skipped indexes and aliases that are not reported yet.
     warnings: Vec<String>,
     /// The types that some shard lacks.
     missing_kinds: Vec<Kind>,
@@ -94,7 +94,7 @@ impl Destination {
                 missing_kinds.extend((!connection.has_command(command)?).then_some(kind));
             }
         }
-        replicas::unfence(endpoint, &mut nodes)?;
+        let warnings = replicas::unfence(endpoint, &mut nodes)?;
         Ok(Destination {
             endpoint: endpoint.clone(),
             nodes,
@@ -106,7 +106,7 @@ impl Destination {
             queued: BTreeMap::new(),
             queued_bytes: 0,
             aliases: Vec::new(),
-            warnings: Vec::new(),
+            warnings,
             missing_kinds,
             losses: BTreeMap::new(),
         })

@@ -14,7 +14,9 @@ use super::stream::Applier;
 use crate::groups::Groups;
 use crate::redis::Error;
 use crate::redis::connection::{Connection, SILENCE_MAX};
+use crate::redis::copy::skipper;
 use crate::redis::psync::{self, Offset, Sync};
+use crate::redis::restore::LOST_PENDING;
 use crate::redis::topology::Shard;
 use crate::redis::unsupported::Screen;
 use crate::target::Target;
@@ -205,6 +207,10 @@ impl<'a> Replica<'a> {
             offset.database =
                 resync.run(context, &self.shard, ledger, &mut input, &mut target, &mut copied)?;
             target.take_warnings().iter().for_each(|warning| (self.context.notify)(warning));
+            let skips = skipper(context.options, context.notify);
+            if target.counts().lost_pending > 0 && !skips(&LOST_PENDING) {
+                return Err(Error::unsupported(&LOST_PENDING));
+            }
         }
         // Continue on the spool itself, which yields larger batches than the input's buffer.
         let buffered = spool.taken() - input.offset();

@@ -78,7 +78,8 @@ pub struct Switched {
 }
 
 /// Compares both sides, stops the source's writers, waits until the running import has all their
-/// writes, and ends it. `report` is that of [`verify`](super::verify).
+/// writes, and ends it. `report` is that of [`verify`](super::verify). If it `saves_fence`, it
+/// rewrites the configuration file of each fenced server.
 ///
 /// # Errors
 /// No import is in sync with the source, the data differs, a request failed, or `stop` was set. The
@@ -86,6 +87,7 @@ pub struct Switched {
 pub fn switch(
     source: &Endpoint,
     client: &Client,
+    saves_fence: bool,
     stop: &Stop,
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Summary, Option<&str>),
@@ -94,7 +96,8 @@ pub fn switch(
     let client = &only_owner(&groups)?;
     let Nodes { topology, connections } = Nodes::connect(source)?;
     let shards = topology.shards.iter().zip(connections);
-    let primaries = shards.map(|(shard, connection)| Server::new(shard.clone(), connection));
+    let primaries =
+        shards.map(|(shard, connection)| Server::new(shard.clone(), connection, saves_fence));
     let primaries = primaries.collect::<Result<Vec<_>, _>>()?;
     let mut switch =
         Switch { source, client, stop, topology: &topology, primaries, replicas: Vec::new() };
@@ -229,7 +232,8 @@ impl Switch<'_> {
         let unfenced = |cause: Error| {
             Error::fatal(format!(
                 "a replica cannot be fenced, and would accept writes after a failover: {cause}; \
-                 make it accessible with the same user, or shut it down"
+                 make it accessible with the same user, or shut it down and, in a Redis Cluster, \
+                 remove it with CLUSTER FORGET"
             ))
         };
         let known = Vec::from_iter(self.replicas.drain(..).map(|replica| replica.shard));
@@ -238,7 +242,7 @@ impl Switch<'_> {
             for connection in replicas::connect(self.source, &mut primary.connection)? {
                 let connection = connection.map_err(unfenced)?;
                 let shard = Shard { address: connection.address.clone(), ..primary.shard.clone() };
-                let replica = Server::new(shard, connection)?;
+                let replica = Server::new(shard, connection, primary.saves_fence)?;
                 if !replica.stops_writes() {
                     return Err(unfenced(replica.connection.refusal("CONFIG", "grant +config")));
                 }
@@ -408,6 +412,8 @@ struct Server {
     /// Whether the setting stops all writes. Before Redis 7.0, scripts ignore it.
     is_fence_tight: bool,
     has_config_file: bool,
+    /// Whether the user has allowed `CONFIG REWRITE`.
+    saves_fence: bool,
     /// These are set before their requests, whose replies may be lost.
     is_paused: bool,
     is_fenced: bool,
@@ -415,7 +421,7 @@ struct Server {
 
 impl Server {
     /// Finds out what the server permits, with commands that change nothing.
-    fn new(shard: Shard, mut connection: Connection) -> Result<Server, Error> {
+    fn new(shard: Shard, mut connection: Connection, saves_fence: bool) -> Result<Server, Error> {
         connection.set_silence_max(CATCH_UP_TIMEOUT);
         connection.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
         let can_pause = connection.try_call(&["CLIENT", "PAUSE", "0", "WRITE"])?.is_some();
@@ -440,6 +446,7 @@ impl Server {
             setting: current.map(|value| value % FENCE_REPLICAS),
             is_fence_tight: current.is_some() && major >= Some(7),
             has_config_file: config_file.is_some_and(|path| !path.is_empty()),
+            saves_fence,
             is_paused: false,
             is_fenced: current >= Some(FENCE_REPLICAS),
         })
@@ -529,12 +536,17 @@ impl Server {
         self.can_pause && !self.is_fence_tight
     }
 
+    /// Returns the start of a shell command for this server.
+    fn cli(&self) -> String {
+        let (host, port) = self.shard.address.rsplit_once(':').unwrap_or_default();
+        format!("redis-cli -h {} -p {port}", host.trim_matches(['[', ']']))
+    }
+
     /// Returns the shell command that undoes the fence.
     fn remedy(&self) -> String {
-        let (host, port) = self.shard.address.rsplit_once(':').unwrap_or_default();
-        let cli = format!("redis-cli -h {} -p {port}", host.trim_matches(['[', ']']));
+        let cli = self.cli();
         let unfence = self.setting.map(|value| format!("{cli} CONFIG SET {FENCE_SETTING} {value}"));
-        let is_persistent = self.setting.is_some() && self.has_config_file;
+        let is_persistent = self.setting.is_some() && self.has_config_file && self.saves_fence;
         let rewrite = is_persistent.then(|| format!("{cli} CONFIG REWRITE"));
         let unpause = self.holds_writes().then(|| format!("{cli} CLIENT UNPAUSE"));
         unfence.into_iter().chain(unpause).chain(rewrite).collect::<Vec<_>>().join(" && ")
@@ -561,16 +573,20 @@ impl Server {
         if self.holds_writes() { self.pause(LONG_PAUSE) } else { Ok(()) }
     }
 
-    /// Writes the fence to the configuration file, so that it survives a restart.
+    /// Writes the fence to the configuration file, or logs how to make it survive a restart.
     fn persist_fence(&mut self, notify: Notify<'_>) {
         let Some(value) = self.setting.filter(|_| self.is_fenced) else { return };
-        if let Err(error) = self.connection.require(&["CONFIG", "REWRITE"]) {
-            notify(&format!(
-                "a restart would remove the fence: {error}; start that Redis only with \
-                 --{FENCE_SETTING} {}",
-                value + FENCE_REPLICAS
-            ));
-        }
+        let start = format!("start it only with --{FENCE_SETTING} {}", value + FENCE_REPLICAS);
+        let remedy = if self.saves_fence {
+            let Err(error) = self.connection.require(&["CONFIG", "REWRITE"]) else { return };
+            format!("{error}; {start}")
+        } else if self.has_config_file {
+            let cli = self.cli();
+            format!("{start}, or save all its settings and passwords with {cli} CONFIG REWRITE")
+        } else {
+            start
+        };
+        notify(&format!("a restart of {} would remove the fence; {remedy}", self.shard));
     }
 
     fn configure(&mut self, value: u64) -> Result<(), Error> {

@@ -68,16 +68,23 @@ fn addresses(info: &Info) -> Vec<String> {
 }
 
 /// Lifts the fence of the reachable replicas, after the user has lifted that of their primaries.
-/// Otherwise the next failover would stop all writes.
-pub(in crate::redis) fn unfence(endpoint: &Endpoint, nodes: &mut Nodes) -> Result<(), Error> {
+/// Otherwise the next failover would stop all writes. Returns a warning for each.
+pub(in crate::redis) fn unfence(
+    endpoint: &Endpoint,
+    nodes: &mut Nodes,
+) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
     for primary in &mut nodes.connections {
         for mut replica in connect(endpoint, primary)?.into_iter().flatten() {
             if let Some(value) = fenced_setting(&mut replica)? {
                 replica.require(&["CONFIG", "SET", FENCE_SETTING, &value.to_string()])?;
-                // The switch has written the fence to the file, unless this fails.
-                replica.try_call(&["CONFIG", "REWRITE"])?;
+                warnings.push(format!(
+                    "lifted the fence of the replica {}; if the fence was saved, run CONFIG \
+                     REWRITE there",
+                    replica.address
+                ));
             }
         }
     }
-    Ok(())
+    Ok(warnings)
 }

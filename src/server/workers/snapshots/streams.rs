@@ -26,7 +26,7 @@ use crate::threads;
 #[derive(Clone, Copy, Debug)]
 pub enum Format {
     /// JSON lines, read with `EXPORT NEXT`.
-    Export(ExportOptions),
+    Export { options: ExportOptions, may_read_libraries: bool, may_read_indexes: bool },
     /// A snapshot of this older cluster version, read in order with `SNAPSHOT_READ`.
     Downgrade(u16),
 }
@@ -240,8 +240,10 @@ fn failed(error: SnapshotError) -> StreamReply {
 }
 
 /// Encodes an array of the counts, the indexes, and the key and the code of each library.
-fn encode_extras(Extras { leased, etcd, consul, users, indexes, libraries }: &Extras) -> Vec<u8> {
-    let (counts, libraries) = ([leased, etcd, consul, users], libraries.as_flattened());
+fn encode_extras(extras: &Extras) -> Vec<u8> {
+    let Extras { leased, etcd, consul, users, withheld, indexes, libraries } = extras;
+    let counts = [leased, etcd, consul, users, withheld];
+    let libraries = libraries.as_flattened();
     let mut out = Vec::new();
     let mut reply = Reply::neutral(&mut out, usize::MAX);
     reply.array(counts.len() + 1 + libraries.len());
@@ -284,9 +286,17 @@ impl<'a> Converter<'a> {
     ) -> Result<Converter<'a>, StreamReply> {
         let mut extras = None;
         let source = match format {
-            Format::Export(options) => {
+            Format::Export { options, may_read_libraries, may_read_indexes } => {
                 let mut export = Export::open(disk, name, options, None).map_err(failed)?;
                 extras = options.includes_extras.then(|| std::mem::take(&mut export.extras));
+                if let Some(Extras { withheld, libraries, indexes, .. }) = &mut extras {
+                    if !may_read_libraries {
+                        *withheld += std::mem::take(libraries).len() as u64;
+                    }
+                    if !may_read_indexes {
+                        *withheld += u64::from(!std::mem::take(indexes).is_empty());
+                    }
+                }
                 Source::Export(export)
             }
             Format::Downgrade(version) => {

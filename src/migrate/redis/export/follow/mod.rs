@@ -164,6 +164,14 @@ pub fn finish_export(client: &Client) -> Result<Option<bool>, Error> {
     Ok(removed.into_iter().flatten().min())
 }
 
+/// Returns whether an export has recorded a position, from which it can resume.
+///
+/// # Errors
+/// A request failed.
+pub fn has_export(client: &Client) -> Result<bool, Error> {
+    Ok(!feed::recorded(&Groups::of(client)?.clients()[0])?.is_empty())
+}
+
 /// Fails if a Redis follows the store. An import may replace all keys, and that Redis may be its
 /// source, which would then lose them too.
 pub(in crate::redis) fn check_unfollowed(groups: &Groups) -> Result<(), Error> {

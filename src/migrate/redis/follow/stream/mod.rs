@@ -29,7 +29,7 @@ use crate::redis::copy::{check_database, skipper};
 use crate::redis::indexes::{Indexes, ONLY_DATABASE_0};
 use crate::redis::psync::Offset;
 use crate::redis::replay::{call_bytes, defines_index, is, translate};
-use crate::redis::restore::Restore;
+use crate::redis::restore::{LOST_PENDING, Restore};
 use crate::redis::topology::{Shard, Slots};
 use crate::redis::unsupported::Screen;
 use crate::redis::{Endpoint, Error, quoted};
@@ -337,9 +337,10 @@ impl<'a, 'c> Applier<'a, 'c> {
             self.commit_all()?;
             self.progress.count_command(true);
             self.ledger.guard(self.target)?;
+            let before = self.target.counts().lost_pending;
             let stored = self.target.restore(database, key, expires_at, payload);
             self.target.flush()?;
-            stored
+            stored.map(|()| self.target.counts().lost_pending - before)
         } else {
             restore.commands(database, self.target.limits(), &mut |words| {
                 if pushed.is_ok() {
@@ -354,7 +355,8 @@ impl<'a, 'c> Applier<'a, 'c> {
                 // The source has replaced any former value.
                 self.push(database, &[b"DEL", key])
             }
-            stored => Ok(stored?),
+            Ok(1..) => self.skip(words, &LOST_PENDING),
+            stored => Ok(stored.map(drop)?),
         }
     }
 
