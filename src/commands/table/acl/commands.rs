@@ -218,9 +218,12 @@ pub fn is_malformed_setuser(call: Call<'_>, keys: &dyn Keyspace, out: &mut Vec<u
         matches!(User::default().change(modifier), Err(Syntax | Unknown | Hash))
     };
     // The reply names the first error, as that of an entry does.
-    let checked = modifiers(args).and_then(|all| match all.iter().any(is_malformed) {
-        true => apply(&mut user.unwrap_or_default(), &all, NEWEST),
-        false => Ok(()),
+    let checked = modifiers(args).and_then(|mut all| {
+        all.pop_if(|last| is(last, "nx"));
+        match all.iter().any(is_malformed) {
+            true => apply(&mut user.unwrap_or_default(), &all, NEWEST),
+            false => Ok(()),
+        }
     });
     checked.inspect_err(|text| reply.error(text)).is_err()
 }
