@@ -22,6 +22,16 @@ pub(super) fn frequency_of(weight: f64) -> u16 {
     (weight as u16).max(1)
 }
 
+/// The most memory for the terms of one document, and the most bytes that its fields may have
+/// together. Every node indexes a stored document again at each start, so none may exhaust it.
+pub(super) const BYTES_MAX: usize = 256 << 20;
+
+/// The memory of a distinct term while it is extracted, without its text.
+const TERM_BYTES: usize = 96;
+
+/// A field keeps this many values and words beyond the limit, so that tags still find the document.
+const VALUES_MIN: usize = 256;
+
 /// A distinct term of one field.
 pub(super) struct Term {
     pub key: Vec<u8>,
@@ -54,13 +64,37 @@ pub(super) struct Extract {
     pub bytes: usize,
     /// The hash of the fields so far.
     pub digest: u64,
-    /// The last field whose path could not be evaluated. The document is indexed without it.
+    /// The last field that could not be read completely. The document is indexed without the rest.
     pub skipped: Option<(u16, Error)>,
+    /// The memory at which it stops, and whether it has.
+    memory_max: usize,
+    pub is_cut: bool,
 }
 
 impl Extract {
-    pub fn new(seed: u64) -> Extract {
-        Extract { seed, digest: seed, ..Extract::default() }
+    pub fn new(seed: u64, memory_max: usize) -> Extract {
+        Extract { seed, digest: seed, memory_max, ..Extract::default() }
+    }
+
+    /// Whether the value or the word at a position of its field is beyond the limit.
+    #[inline]
+    fn stops_at(&mut self, field: &Field, position: usize) -> bool {
+        let is_beyond = position >= VALUES_MIN
+            && self.terms.len() * TERM_BYTES
+                + size_of_val(&*self.order)
+                + size_of_val(&*self.numbers)
+                > self.memory_max;
+        if is_beyond {
+            self.cut(field);
+        }
+        is_beyond
+    }
+
+    #[cold]
+    fn cut(&mut self, field: &Field) {
+        self.is_cut = true;
+        let error = "The document needs over 256 MiB to be indexed completely; split it";
+        self.skipped = Some((field.number, error.into()));
     }
 
     /// Returns the values of a field that the index needs, and adds them to the digest.
@@ -76,7 +110,12 @@ impl Extract {
         if field.has(Flag::NoIndex) && !field.has(Flag::Sortable) {
             return Vec::new();
         }
-        self.bytes += found.iter().map(|datum| datum.text().len()).sum::<usize>();
+        let bytes = found.iter().map(|datum| datum.text().len()).sum::<usize>();
+        if bytes > VALUES_MIN && self.bytes + bytes > BYTES_MAX {
+            self.cut(field);
+            return Vec::new();
+        }
+        self.bytes += bytes;
         self.digest = found.iter().fold(self.digest, |hash, it| xxh3_64_with_seed(it.text(), hash));
         found
     }
@@ -88,6 +127,9 @@ impl Extract {
             return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
         }
         for (position, datum) in scalars(&found).enumerate() {
+            if self.stops_at(field, position) {
+                break;
+            }
             let string = match (field.kind, datum) {
                 (FieldKind::Numeric, _) => {
                     self.number(field, Float::new(datum.number()?).0);
@@ -118,7 +160,11 @@ impl Extract {
             FieldKind::Text { weight, ordinal } => {
                 self.order.push(Token::Value(ordinal));
                 let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
-                for word in words.chain((keeps_empty && string.is_empty()).then(|| string.into())) {
+                let empty = (keeps_empty && string.is_empty()).then(|| string.into());
+                for (position, word) in words.chain(empty).enumerate() {
+                    if self.stops_at(field, position) {
+                        break;
+                    }
                     self.later_vectors = 0;
                     self.word(schema, field, &word, ordinal, weight);
                 }
@@ -126,7 +172,11 @@ impl Extract {
             FieldKind::Tag { separator } => {
                 let tags = string.split(|byte| Some(*byte) == separator);
                 let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
-                for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
+                for (position, tag) in tags.filter(|tag| keeps_empty || !tag.is_empty()).enumerate()
+                {
+                    if self.stops_at(field, position) {
+                        break;
+                    }
                     let tag =
                         if field.has(Flag::CaseSensitive) { tag.into() } else { text::lower(tag) };
                     self.term(Slot::TAG.of(field), &tag, 0, 1.0);

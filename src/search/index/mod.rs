@@ -394,8 +394,14 @@ impl Index {
             return Put { work: tested + work, lacks_memory: false };
         }
         let work = tested + id.map_or(1, |id| self.remove_id(id));
-        let (mut extract, extraction, failure) = extract(&self.schema, self.seed, value);
+        let free = bytes_max.map_or(usize::MAX, |max| max.saturating_sub(self.bytes()));
+        let memory_max = free.clamp(extract::BYTES_MAX / 8, extract::BYTES_MAX);
+        let (mut extract, extraction, failure) =
+            extract(&self.schema, self.seed, memory_max, value);
         let work = work + extraction;
+        if extract.is_cut && memory_max < extract::BYTES_MAX {
+            return Put { work, lacks_memory: true };
+        }
         let is_invalid = failure.is_some();
         if let Some((field, error)) = failure.or(extract.skipped.take()) {
             for at in [field.into(), self.schema.fields.len()] {
@@ -420,7 +426,7 @@ impl Index {
     /// Returns the work of the comparison if a value has the same indexed fields as a document.
     fn check_unchanged(&self, id: u32, value: CollectionRef<'_>) -> Option<usize> {
         let former = *self.digests.get(&id)?;
-        let (mut extract, mut content) = (Extract::new(self.seed), Content::new(value));
+        let (mut extract, mut content) = (Extract::new(self.seed, 0), Content::new(value));
         for field in &self.schema.fields {
             extract.read(field, &mut content);
         }
@@ -568,9 +574,10 @@ impl Index {
 fn extract(
     schema: &Schema,
     seed: u64,
+    memory_max: usize,
     value: CollectionRef<'_>,
 ) -> (Extract, usize, Option<(u16, crate::Error)>) {
-    let (mut extract, mut content) = (Extract::new(seed), Content::new(value));
+    let (mut extract, mut content) = (Extract::new(seed, memory_max), Content::new(value));
     let mut fields = schema.fields.iter();
     let failure =
         fields.find_map(|it| Some((it.number, extract.add(schema, it, &mut content).err()?)));
@@ -581,7 +588,7 @@ fn extract(
 /// Whether an index would have a document. Also returns the work, as [`Put`] counts it.
 pub fn is_indexable(schema: &Schema, key: &[u8], value: CollectionRef<'_>) -> (bool, usize) {
     let (passes, tested) = schema.test_filter(key, value);
-    let (_, work, failure) = extract(schema, 0, value);
+    let (_, work, failure) = extract(schema, 0, extract::BYTES_MAX / 8, value);
     (passes && failure.is_none(), tested + work)
 }
 
