@@ -64,6 +64,13 @@ pub(crate) fn end_pause(store: &mut Store) {
     }
 }
 
+/// Removes the limits of `CONFIG SET`, which were chosen for the nodes of another cluster.
+pub(crate) fn remove_limits(store: &mut Store) {
+    for name in GroupLimit::NAMES {
+        store.remove(SETTINGS, [GroupLimit::PREFIX, name].concat().as_bytes());
+    }
+}
+
 /// Records that Consul's keys stay in database 0, because the entry `index` upgrades the store.
 pub(crate) fn share_consul_database(store: &mut Store, index: LogIndex) {
     let key = Record::ConsulDatabase.to_string();

@@ -98,3 +98,15 @@ fn a_new_connection_can_authenticate_to_end_a_pause_of_all_commands() {
     let replies = connect(&cluster, 1).pipeline(&["AUTH admin secret", "CLIENT UNPAUSE", "PING"]);
     assert_eq!(replies, ["+OK ", "+OK ", "+PONG "]);
 }
+
+#[test]
+fn a_node_without_a_leader_ignores_a_pause() {
+    let mut cluster = Cluster::start(3);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let mut client = connect(&cluster, followers[0]);
+    assert_eq!(ask(&mut client, "CLIENT PAUSE 3600000 ALL"), "+OK");
+    client.send(&["PING"]);
+    cluster.kill(followers[1]);
+    cluster.kill(leader);
+    assert!(client.next().starts_with("+PONG"));
+}

@@ -121,6 +121,15 @@ fn an_edit_keeps_the_flags_and_the_holder() {
     assert!(edit(&console).contains("would clear the Consul flags"));
 }
 
+#[test]
+fn it_shows_the_keys_of_the_reserved_database() {
+    let mut console = Console { address: free_address(), token: "none".into() };
+    let (_server, api) = node(&["--console-listen", &console.address]);
+    api.put("kv/a?flags=7", "v");
+    console.log_in(json!({}));
+    assert_eq!(console.post("key", json!({ "key": "YQ==", "database": 14 }))["flags"], "7");
+}
+
 mod programs {
     use super::*;
 

@@ -7,6 +7,7 @@ use crate::support::process::succeeds;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::until;
+use crate::tools::{redis, run};
 
 fn value(api: &Api, key: &str) -> String {
     api.get(&format!("kv/{key}?raw")).body
@@ -20,8 +21,9 @@ fn flushes_of_one_protocol_spare_the_keys_of_the_other() {
     for line in ["FLUSHDB", "FLUSHALL", "EVAL return(redis.call('FLUSHALL')) 0", "SET session 7"] {
         assert_eq!(ask(&mut redis, line), "+OK", "{line}");
     }
-    let in_script = "EVAL redis.call('SELECT',14)redis.call('FLUSHDB') 0";
-    for line in ["SELECT 14", "SWAPDB 0 14", in_script] {
+    let in_script = "EVAL redis.call('SELECT',14)redis.call('DEL','vault') 0";
+    let copy = "COPY session vault DB 14 REPLACE";
+    for line in ["SELECT 14", "SWAPDB 0 14", "MOVE session 14", copy, in_script] {
         assert!(ask(&mut redis, line).contains("reserved for Consul"), "{line}");
     }
     assert_eq!([&one, &two, &three].map(|api| value(api, "vault")), ["sealed"; 3]);
@@ -85,4 +87,51 @@ fn a_pause_holds_the_writes_of_consul_clients() {
     assert_eq!(ask(&mut redis, "CLIENT PAUSE 3600000 WRITE"), "+OK");
     assert!(api.call("PUT", "kv/k", "v").body.contains("client_pause"));
     assert_eq!(api.get("kv/k").status, 404);
+}
+
+#[test]
+fn the_flushes_of_an_import_spare_them() {
+    let (server, api) = node(&[]);
+    assert_eq!(api.put("kv/vault", "sealed"), true);
+    // The console may select the database, as may the binary protocol of an import.
+    redis(&server, "CLIENT SETNAME console|SELECT 14|IMPORT FLUSHSLOTS 0 16383");
+    redis(&server, "CLIENT SETNAME console|SELECT 14|IMPORT PRUNE 1000000 0 16383");
+    assert_eq!(value(&api, "vault"), "sealed");
+}
+
+#[test]
+fn only_an_export_of_kvorum_can_fill_the_reserved_database() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path().display();
+    let (source, api) = node(&[]);
+    assert_eq!(api.put("kv/vault", "sealed"), true);
+    run(&source, &format!("export {at}/lines"), 0, &[]);
+    run(&source, &format!("export --format rdb {at}/dump.rdb"), 0, &[]);
+    let aof = "*2\r\n$6\r\nSELECT\r\n$2\r\n14\r\n*3\r\n$3\r\nSET\r\n$5\r\nvault\r\n$1\r\nv\r\n";
+    std::fs::write(directory.path().join("log.aof"), aof).unwrap();
+
+    let (target, api) = node(&[]);
+    assert_eq!(api.get("kv/vault").status, 404);
+    for file in ["dump.rdb", "log.aof"] {
+        run(&target, &format!("import {at}/{file}"), 1, &["reserves database 14"]);
+        run(&target, &format!("import --skip-unsupported {at}/{file}"), 0, &[]);
+    }
+    assert_eq!(api.get("kv/vault").status, 404);
+    run(&target, &format!("import {at}/lines"), 0, &[]);
+    assert_eq!(value(&api, "vault"), "sealed");
+
+    let empty = Cluster::start(1);
+    run(&target, &format!("verify --against redis://{}", empty.address(1)), 0, &[]);
+}
+
+#[test]
+fn the_database_of_the_flag_stays_shared_without_the_flag() {
+    let (mut cluster, api) = (Cluster::start(1), Api::at(&free_address()));
+    Resp::connect(cluster.address(1)).pipeline(&["SELECT 14", "SET vault sealed"]);
+    for flags in [&["--consul-database=14"][..], &[]] {
+        cluster.terminate(1);
+        cluster.start_node_with(1, &[&["--consul-listen", &api.address], flags].concat());
+        assert_eq!(value(&api, "vault"), "sealed");
+        assert_eq!(ask(&mut Resp::connect(cluster.address(1)), "SELECT 14"), "+OK");
+    }
 }

@@ -144,7 +144,8 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
         false => Groups::hold(&client, &|line| warn(line)),
     };
     let groups = groups.map_err(|error| failed(TargetError::Call(error)))?;
-    let connect = |mode| Target::connect(groups.clone()).map(|it| it.with_mode(mode));
+    let connect =
+        |mode| Target::connect(groups.clone()).map(|it| it.with_mode(mode).with_consul_keys());
     let mut rehearsal =
         connect(Mode::DryRun { keeps_existing: !flags.overwrite }).map_err(failed)?;
     rehearsal.rehearse(false).map_err(failed)?;

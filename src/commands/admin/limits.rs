@@ -21,6 +21,16 @@ impl GroupLimit {
     /// The start of the keys of their items.
     pub const PREFIX: &str = "limit:";
 
+    /// The names of all limits.
+    pub const NAMES: [&str; 6] = [
+        "client-output-max",
+        "database-limits",
+        "maxclients",
+        "maxmemory",
+        "maxmemory-policy",
+        "tracking-table-max-keys",
+    ];
+
     /// Returns the key of the item that holds the group's value of a limit.
     #[must_use]
     pub fn key_of(setting: &Setting) -> String {

@@ -54,9 +54,14 @@ pub enum Record {
     IndexBytes,
     /// The [`ConsulDatabase`].
     ConsulDatabase,
+    /// The limits of the group that a member ignores, because its flags have changed since.
+    OutdatedLimits(NodeId),
 }
 
 impl Record {
+    /// The name of [`Record::OutdatedLimits`], before the member's id.
+    pub const OUTDATED_LIMITS: &str = "outdated-limits";
+
     /// Encodes the entry that stores `value` into `scratch`, which must be empty.
     pub fn call<'a>(self, value: impl AsRef<[u8]>, scratch: &'a mut Vec<u8>) -> Call<'a> {
         let name = self.to_string();
@@ -70,6 +75,9 @@ impl Record {
         match name.split_once(':') {
             Some(("addresses", member)) => Some(Record::Addresses(NodeId(member.parse().ok()?))),
             Some(("token-key", member)) => Some(Record::TokenKey(NodeId(member.parse().ok()?))),
+            Some((Record::OUTDATED_LIMITS, member)) => {
+                Some(Record::OutdatedLimits(NodeId(member.parse().ok()?)))
+            }
             _ => [
                 Record::Transfer,
                 Record::MemberChange,
@@ -92,7 +100,7 @@ impl Record {
             Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
             Record::DatabaseLimits => RELEASE_0_1_4,
             Record::Subscribers | Record::IndexBytes => RELEASE_0_1_5,
-            Record::ConsulDatabase => RELEASE_0_1_6,
+            Record::ConsulDatabase | Record::OutdatedLimits(_) => RELEASE_0_1_6,
         }
     }
 }
@@ -110,6 +118,7 @@ impl fmt::Display for Record {
             Record::Subscribers => f.write_str("subscribers"),
             Record::IndexBytes => f.write_str("index-bytes"),
             Record::ConsulDatabase => f.write_str(ConsulDatabase::KEY),
+            Record::OutdatedLimits(member) => write!(f, "{}:{}", Record::OUTDATED_LIMITS, member.0),
         }
     }
 }
@@ -129,7 +138,8 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     }
     if record == Record::ConsulDatabase {
         let wanted = ConsulDatabase::decode(args.get(3)).ok_or(CommandError::DbIndex)?;
-        if ConsulDatabase::stored(keys).is_some() || keys.count(wanted.0).keys > 0 {
+        let is_taken = wanted.reserved().is_some_and(|number| keys.count(number).keys > 0);
+        if ConsulDatabase::stored(keys).is_some() || is_taken {
             return Err(CommandError::Words("ERR Consul has a database, or that one has keys"));
         }
     }

@@ -334,6 +334,7 @@ fn move_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
     if here == there {
         return Err(CommandError::Words("ERR source and destination objects are the same"));
     }
+    check_unreserved(keys, &[there])?;
     let moved = copied(key, keys).filter(|_| keys.of(there).find(key).is_none());
     let is_moved = moved.is_some();
     if let Some((value, deadline, attributes)) = moved {

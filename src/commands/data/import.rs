@@ -20,6 +20,7 @@ use kvorum_protocol::shards::{SLOTS, hash_slot};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::keys::delete_one;
+use crate::admin::consul_database::reserved;
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{Syntax, Words};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut, Target, within};
@@ -273,6 +274,11 @@ fn remove_in_slots(
         let range = usize::try_from(integer(first)?).ok().zip(usize::try_from(integer(last)?).ok());
         let slots = range.and_then(|(first, last)| is_flushed.get_mut(first..=last));
         slots.ok_or(Words("ERR Invalid or out of range slot"))?.fill(true);
+    }
+    // Consul's keys do not come from the source of the import.
+    if reserved(keys) == Some(keys.database()) {
+        reply.simple("OK");
+        return Ok(());
     }
     let mut flushed = Vec::new();
     // Unlike the writer, a view does not sort all keys first.

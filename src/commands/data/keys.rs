@@ -8,6 +8,7 @@ use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::requests::{key, keys, logged_keys, read, write};
+use crate::admin::consul_database::check_unreserved;
 use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
 use crate::keyspace::{Attributes, DataLimit, Keyspace, KeyspaceMut, OwnedValue};
@@ -169,6 +170,9 @@ fn copy(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     }
     if here == there && source == destination {
         return Err(CommandError::Words("ERR source and destination objects are the same"));
+    }
+    if here != there {
+        check_unreserved(keys, &[there])?;
     }
     let is_free = keys.of(there).find(destination).is_none();
     let copied = copied(source, keys).filter(|_| is_free || replaces);

@@ -11,6 +11,7 @@ use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_B
 use kvorum_protocol::resp::{Arguments, IMPORTING, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
+use crate::admin::consul_database::check_unreserved;
 use crate::classify::reach;
 use crate::classify::read_only::changes_data;
 use crate::command_error::CommandError;
@@ -206,6 +207,7 @@ fn run<'a>(
     match (row.about.role, &mut *keys) {
         (Role::SelectsDatabase, keys) => {
             let chosen = database(args.get(1))?;
+            check_unreserved(keys.state(), &[chosen])?;
             match keys {
                 ScriptKeys::Read(_, number) => *number = chosen,
                 ScriptKeys::Write(keys, _) => keys.select(chosen),

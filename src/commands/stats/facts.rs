@@ -265,6 +265,8 @@ pub struct LocalSettings {
     pub memcached_database: Option<u8>,
     /// The database of the Consul port, if there is one.
     pub consul_database: Option<u8>,
+    /// The database that the store reserves for Consul's keys, if there is one.
+    pub reserved_database: Option<u8>,
     /// `protected-mode`.
     pub is_protected: bool,
 }
@@ -279,6 +281,7 @@ impl Default for LocalSettings {
             resident_max: None,
             memcached_database: None,
             consul_database: None,
+            reserved_database: None,
             is_protected: true,
         }
     }

@@ -120,6 +120,9 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     if let Some(database) = facts.settings.consul_database {
         write!(text, "consul_database:{database}\r\n")?;
     }
+    if let Some(database) = facts.settings.reserved_database {
+        write!(text, "reserved_database:{database}\r\n")?;
+    }
     if let Some(database) = facts.settings.memcached_database {
         write!(text, "memcached_database:{database}\r\n")?;
     }

@@ -205,11 +205,13 @@ impl ReplicatedState {
             && self.client_pause().is_none()
     }
 
-    /// Returns the `CLIENT PAUSE` that is in effect.
+    /// Returns the `CLIENT PAUSE` that is in effect. A node without a leader ignores it, because
+    /// `CLIENT UNPAUSE` cannot succeed there.
     #[inline(always)]
     #[must_use]
     pub fn client_pause(&self) -> Option<ClientPause> {
-        self.state.store.pause.filter(|pause| self.state.read_time < pause.until)
+        let pause = self.state.store.pause?;
+        (self.state.read_time < pause.until && self.raft.leader().is_some()).then_some(pause)
     }
 
     /// Counts a write that has to wait, and returns its outcome.

@@ -17,6 +17,8 @@ pub struct Capacity {
     pub memory: Option<Vec<Memory>>,
     /// The databases that `--database-limits` gives a size or a policy, in each group.
     pub databases: Vec<Memory>,
+    /// The database that is reserved for Consul's keys, if the user may run `INFO`.
+    pub reserved_database: Option<u8>,
 }
 
 /// One group's memory for keys and values, in bytes.
@@ -59,7 +61,9 @@ impl Capacity {
             value_bytes_max: self.limits.value_bytes_max.min(other.limits.value_bytes_max),
         };
         let memory = self.memory.zip(other.memory).map(|(one, other)| [one, other].concat());
-        Capacity { limits, memory, databases: [self.databases, other.databases].concat() }
+        let databases = [self.databases, other.databases].concat();
+        let reserved_database = self.reserved_database.or(other.reserved_database);
+        Capacity { limits, memory, databases, reserved_database }
     }
 
     fn of_group(groups: &Groups, position: usize) -> Result<Capacity, Error> {
@@ -74,7 +78,10 @@ impl Capacity {
             value_bytes_max: limit("value_bytes_max=").unwrap_or(default.value_bytes_max),
         };
         let mut databases = Vec::new();
-        let memory = if_permitted(info(client, &leader))?.and_then(|info| {
+        let info = if_permitted(info(client, &leader))?;
+        let reserved_database =
+            info.as_ref().and_then(|it| number(it.lines(), "reserved_database:"));
+        let memory = info.and_then(|info| {
             let group = groups.map().map(|map| map.groups[position].number);
             let memory = Memory {
                 position,
@@ -91,7 +98,7 @@ impl Capacity {
             databases.extend(all.filter(|it| it.max < u64::MAX || it.evicts && !memory.evicts));
             Some(if memory.max > 0 { vec![memory] } else { Vec::new() })
         });
-        Ok(Capacity { limits, memory, databases })
+        Ok(Capacity { limits, memory, databases, reserved_database })
     }
 
     /// Returns the limits that apply to some databases: those of the groups, and their own.
@@ -210,7 +217,7 @@ fn leader(client: &Client) -> Result<String, Error> {
 }
 
 fn info(client: &Client, server: &str) -> Result<String, Error> {
-    let reply = client.ask_server(server, &["INFO", "memory", "stats", "keyspace"])?;
+    let reply = client.ask_server(server, &["INFO", "server", "memory", "stats", "keyspace"])?;
     Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned())
 }
 

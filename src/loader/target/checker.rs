@@ -5,7 +5,7 @@ use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3, RELEASE_0_1_4, Rules};
 
 use super::rehearsal::Rehearsal;
-use super::{Error, Probe, Target, TargetError, commands_of};
+use super::{Error, Probe, Reserved, Target, TargetError, commands_of};
 use kvorum_formats::{FileError, Key, Large, Measured, Name, Problem, Size, Small, Value};
 use kvorum_protocol::detail::Detail;
 
@@ -18,12 +18,19 @@ pub struct Checker {
     /// Whether the target keeps its keys and libraries.
     keeps_existing: bool,
     limits: Limits,
+    reserved: Reserved,
 }
 
 impl Checker {
     /// Returns a checker that accepts everything.
     pub fn disabled(limits: Limits) -> Checker {
-        Checker { rehearsal: None, probe: None, keeps_existing: false, limits }
+        Checker {
+            rehearsal: None,
+            probe: None,
+            keeps_existing: false,
+            limits,
+            reserved: Reserved(None),
+        }
     }
 
     /// Returns a checker for an empty cluster of this release.
@@ -38,7 +45,13 @@ impl Checker {
     pub fn new(target: &Target, replaces: bool) -> Checker {
         let (limits, kept) = (target.limits(), if replaces { None } else { target.functions() });
         let rehearsal = Some(Rehearsal::new(target.cluster_version(), limits, kept.as_deref()));
-        Checker { rehearsal, probe: None, keeps_existing: target.mode.keeps_existing(), limits }
+        Checker {
+            rehearsal,
+            probe: None,
+            keeps_existing: target.mode.keeps_existing(),
+            limits,
+            reserved: target.reserved(),
+        }
     }
 
     /// Also checks the user's permissions.
@@ -53,6 +66,7 @@ impl Checker {
 
     /// Checks that the target would accept a command.
     pub fn rehearse(&mut self, database: u8, words: &[&[u8]]) -> Result<(), Problem> {
+        self.reserved.check_command(database, words)?;
         let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
         match rehearsal.run(database, words) {
             Err(reason)
@@ -83,6 +97,7 @@ impl Checker {
 
     /// Checks the commands that store a key. A large value is left unread.
     pub fn rehearse_key(&mut self, key: &Key<'_>, is_aof: bool) -> Result<(), Error> {
+        self.reserved.check_key(key)?;
         let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
         if !is_aof || matches!(key.value, Value::Large(_)) {
             rehearsal.forget_keys();

@@ -22,6 +22,7 @@ mod keys;
 mod parts;
 mod probe;
 mod rehearsal;
+mod reserved;
 mod upload;
 mod writer;
 
@@ -46,6 +47,7 @@ pub use error::{Error, TargetError, with_remedy};
 pub use keys::commands_of;
 pub use parts::{Part, Parts};
 pub use probe::Probe;
+pub use reserved::Reserved;
 pub use upload::{Add, Staging, TEMPORARY_TTL_MS, Upload, UploadError, in_slot};
 
 /// The bytes that a request may need beside its commands, or beside one key and its value.
@@ -129,6 +131,19 @@ impl Target {
     #[must_use]
     pub fn with_mode(self, mode: Mode) -> Target {
         Target { mode, ..self }
+    }
+
+    /// Accepts keys in the database of Consul's keys, because they come from kvorum itself.
+    #[must_use]
+    pub fn with_consul_keys(mut self) -> Target {
+        self.capacity.reserved_database = None;
+        self
+    }
+
+    /// Returns the database whose keys are unsupported.
+    #[must_use]
+    pub fn reserved(&self) -> Reserved {
+        Reserved(self.capacity.reserved_database)
     }
 
     /// From now on, reports the keys and libraries that the groups would reject as unsupported. A
@@ -243,6 +258,7 @@ impl Target {
     /// This write or an earlier one failed, or a large value cannot be read.
     pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
+        self.reserved().check_key(&key)?;
         self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key, false))?;
         // Storing such a key could only delete an existing one. Under a guard, a later command may
         // extend its TTL.

@@ -1,4 +1,4 @@
-//! Finds the database of a Consul port without `--consul-database`.
+//! Finds the database of a Consul port, and records the first one that is served.
 
 use kvorum_commands::{ConsulDatabase, Record};
 use kvorum_core::{Instant, Node, Options};
@@ -16,12 +16,16 @@ fn stored(node: &Node) -> Option<ConsulDatabase> {
     if is_older { Some(ConsulDatabase::SHARED) } else { node.store().consul_database }
 }
 
-/// Returns the database once it is known. Until then, asks to reserve the highest one that is
-/// unused, not before `next_request`.
-pub fn find_database(recorder: &mut Recorder<'_>, next_request: &mut Instant) -> Option<u8> {
+/// Returns the database once the store has recorded one. Until then, asks to record the `flag` as
+/// shared, or else to reserve the highest unused database, not before `next_request`.
+pub fn find_database(
+    recorder: &mut Recorder<'_>,
+    flag: Option<u8>,
+    next_request: &mut Instant,
+) -> Option<u8> {
     let Recorder { now, node, discovery, .. } = recorder;
-    if let Some(ConsulDatabase(number)) = stored(node) {
-        return Some(number);
+    if let Some(stored) = stored(node) {
+        return Some(flag.unwrap_or(stored.number));
     }
     let is_unused = |number: &u8| {
         Some(*number) != discovery.own.memcached_database
@@ -31,11 +35,12 @@ pub fn find_database(recorder: &mut Recorder<'_>, next_request: &mut Instant) ->
     // The last database is the default of Memcached's items.
     if now.monotonic >= *next_request
         && node.applied() >= FOUNDING_ENTRY
-        && let Some(number) = (1..DATABASES - 1).rev().find(is_unused)
+        && let Some(number) = flag.or_else(|| (1..DATABASES - 1).rev().find(is_unused))
     {
         *next_request = now.monotonic.after(RETRY_INTERVAL);
         let mut scratch = Vec::new();
-        let call = Record::ConsulDatabase.call(ConsulDatabase(number).encode(), &mut scratch);
+        let database = ConsulDatabase { number, is_shared: flag.is_some() };
+        let call = Record::ConsulDatabase.call(database.encode(), &mut scratch);
         node.write_as(now, RECORDS, &Command::new(Op::Call(call)), &Options::default(), None);
     }
     None

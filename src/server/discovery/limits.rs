@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use kvorum_commands::Record;
 use kvorum_core::Instant;
 
 use super::Recorder;
-use super::records::of_most_voters;
+use super::records::{RETRY_INTERVAL, of_most_voters, write};
 
 /// The time in which a new list normally takes effect.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -35,4 +36,15 @@ fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
              for a policy other than lru, lfu and ttl"
         );
     }
+}
+
+/// Submits this node's [`Record::OutdatedLimits`] unless that is too early. Returns the time of the
+/// `next` attempt.
+pub fn store_outdated_limits(recorder: &mut Recorder<'_>, value: &str, next: Instant) -> Instant {
+    let now = recorder.now.monotonic;
+    if now < next {
+        return next;
+    }
+    write(recorder, Record::OutdatedLimits(recorder.node.config().id), value, None);
+    now.after(RETRY_INTERVAL)
 }

@@ -26,6 +26,7 @@ use kvorum_protocol::{ClusterId, LogIndex, NodeId, Quorum};
 use crate::peer::Peers;
 use kvorum_config::{Config, is_wildcard};
 
+pub use limits::store_outdated_limits;
 pub use password::store_password;
 pub use records::{
     Addresses, Conflicts, etcd_address, find_conflicts, full_members, may_lead, request_transfer,

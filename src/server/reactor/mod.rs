@@ -461,6 +461,7 @@ impl Host for Reactor {
         admin.report_events(now, &mut group.replica.node);
         clients.follow_cluster(now, group);
         clients.follow_password(now, group);
+        clients.follow_limits(now, group);
         clients.maintain_store(now, group);
         clients.release_replies(&group.replica.node);
         if !group.replica.watchers.is_empty() {

@@ -218,8 +218,9 @@ impl ServerContext {
         if node.replicated().client_pause().is_none() {
             self.control.delayed.clear();
         }
+        self.control.settings.reserved_database =
+            node.store().consul_database.and_then(ConsulDatabase::reserved);
         for setting in self.take_group_limits(node) {
-            log::info!("CONFIG SET {setting}: in effect for all members of the group");
             share_and_apply(self, node, setting);
         }
         while let Some(update) = self.memory_pool.as_mut().and_then(|it| it.refresh(now, node)) {

@@ -2,23 +2,30 @@
 //!
 //! A running node takes every such limit. A node that starts takes one only if its own flag is
 //! still the one that the limit has replaced, so that a changed flag is never ignored.
+//! Otherwise it records the limit as outdated, so that a return to the old flag does not revive it.
 
-use kvorum_commands::Setting;
-use kvorum_core::Node;
+use kvorum_commands::{GroupLimit, Record, Setting};
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::SETTINGS;
-use kvorum_state::settings::group_limit;
+use kvorum_state::settings::{group_limit, record};
 
+use super::TurnContext;
 use super::context::ServerContext;
+use crate::discovery::store_outdated_limits;
 
 /// The limits that a node has examined.
 #[derive(Debug, Default)]
 pub(super) struct GroupLimits {
     /// Each limit as the node was started with it.
     flags: Vec<Setting>,
-    /// The entry of the latest examined limit.
-    examined: LogIndex,
-    /// The fingerprint of the stored settings at that time.
+    /// For each of them, the entry of the stored limit that replaces it.
+    taken: [Option<LogIndex>; GroupLimit::NAMES.len()],
+    /// The value for this node's [`Record::OutdatedLimits`], while the store has another.
+    unrecorded: Option<String>,
+    /// The earliest time to submit that record.
+    next_record: Instant,
+    /// The fingerprint of the stored settings at the last examination.
     fingerprint: Option<u64>,
     /// The last entry that was committed before the node had started.
     start: Option<LogIndex>,
@@ -28,6 +35,12 @@ impl ServerContext {
     /// Returns each limit as this node was started with it.
     pub fn limit_flags(&self) -> &[Setting] {
         &self.control.group_limits.flags
+    }
+
+    /// Whether this node ignores a limit, and has yet to record that.
+    #[inline]
+    pub fn has_unrecorded_limits(&self) -> bool {
+        self.control.group_limits.unrecorded.is_some()
     }
 
     /// Returns the limits that have changed since the last call, and that apply to this node.
@@ -48,19 +61,37 @@ impl ServerContext {
 
     #[cold]
     fn examine_group_limits(&mut self, node: &Node) -> Vec<Setting> {
-        let GroupLimits { flags, examined, start, .. } = &mut self.control.group_limits;
-        let (former, mut taken) = (*examined, Vec::new());
-        for flag in flags.iter() {
-            let stored = group_limit(node.store(), flag).filter(|(index, _)| *index > former);
-            let Some((index, limit)) = stored else { continue };
-            *examined = index.max(*examined);
-            // The groups of a machine share its limits, and may have stored different ones.
-            let is_kept = self.memory_pool.is_none() && limit.flag.is_none_or(|it| it == *flag);
-            if is_kept || start.is_some_and(|start| index > start) {
-                taken.push(limit.setting);
+        let GroupLimits { flags, taken, unrecorded, start, .. } = &mut self.control.group_limits;
+        // The first term of a restored store removes the limits.
+        if node.state().metadata.is_restored() {
+            return Vec::new();
+        }
+        let recorded = record(node.store(), Record::OutdatedLimits(node.config().id));
+        let recorded = recorded.and_then(|it| str::from_utf8(it.value()).ok()).unwrap_or_default();
+        let is_recorded = |name: &str| recorded.split(' ').any(|it| it == name);
+        // The groups of a machine share its limits, and may have stored different ones.
+        let is_machine = self.memory_pool.is_some();
+        let (mut changed, mut outdated) = (Vec::new(), Vec::new());
+        for (flag, taken) in flags.iter().zip(taken) {
+            let Some((index, limit)) = group_limit(node.store(), flag) else { continue };
+            let name = format!("{}@{}", GroupLimit::key_of(flag), index.0);
+            let is_outdated = is_recorded(&name) || limit.flag.is_some_and(|it| it != *flag);
+            if start.is_some_and(|start| index > start) || !is_machine && !is_outdated {
+                if taken.replace(index) != Some(index) {
+                    log::info!(
+                        "CONFIG SET {}: in effect for all members of the group",
+                        limit.setting
+                    );
+                    changed.push(limit.setting);
+                }
+            } else if !is_machine {
+                outdated.push(name);
+                // The node may have taken a limit from an earlier part of its log.
+                changed.extend(taken.take().map(|_| flag.clone()));
             }
         }
-        taken
+        *unrecorded = outdated.iter().any(|it| !is_recorded(it)).then(|| outdated.join(" "));
+        changed
     }
 
     fn current_limits(&self, node: &Node) -> Vec<Setting> {
@@ -72,5 +103,18 @@ impl ServerContext {
             Setting::MemoryMax(self.config.memory_bytes_max),
             Setting::TrackedKeysMax(self.control.settings.tracked_keys_max),
         ]
+    }
+}
+
+impl TurnContext<'_> {
+    /// Submits the record of the limits that this node ignores, once it has caught up.
+    #[cold]
+    pub fn record_outdated_limits(&mut self) {
+        let limits = &mut self.server.control.group_limits;
+        let has_caught_up = limits.start.is_some_and(|start| self.node.applied() >= start);
+        let (Some(value), true) = (limits.unrecorded.clone(), has_caught_up) else { return };
+        let next = limits.next_record;
+        self.server.control.group_limits.next_record =
+            store_outdated_limits(&mut self.recorder().0, &value, next);
     }
 }

@@ -212,9 +212,8 @@ impl<'a> Host<'a> {
     /// members.
     pub fn find_consul_database(&mut self, next_request: &mut Instant) -> Option<u8> {
         let shared = self.turn.server.control.shared_consul_database;
-        let database = shared.or_else(|| {
-            discovery::consul::find_database(&mut self.turn.recorder().0, next_request)
-        })?;
+        let database =
+            discovery::consul::find_database(&mut self.turn.recorder().0, shared, next_request)?;
         self.turn.server.set_consul_database(self.turn.node, database);
         Some(database)
     }

@@ -358,6 +358,9 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
+    if parts.metadata.is_restored() && parts.metadata.rules().replicates_pauses_and_limits {
+        settings::remove_limits(parts.store);
+    }
     parts.metadata.begin_history(parts.store.time());
     settings::end_pause(parts.store);
     let since = parts.store.clock.previous_time();

@@ -179,6 +179,7 @@ fn kept_items<'a>(
 fn is_of_version_12(key: &[u8]) -> bool {
     key == ClientPause::KEY
         || key.starts_with(GroupLimit::PREFIX.as_bytes())
+        || key.starts_with(Record::OUTDATED_LIMITS.as_bytes())
         || key == Record::ConsulDatabase.to_string().as_bytes()
 }
 

@@ -125,7 +125,7 @@ impl Forwarding {
         if self.deadline() > now {
             return;
         }
-        if replicated.client_pause().is_some() && replicated.raft.leader().is_some() {
+        if replicated.client_pause().is_some() {
             self.writes.postpone(now.after(replicated.config.quorum_timeout));
         }
         let report = replicated.raft.leader().map(|leader| replicated.report_of(leader).capacity);

@@ -90,8 +90,9 @@ impl Resync {
             (_, true) => None,
             (_, false) => slots.flush_command(),
         };
-        let clears =
-            (0..).zip(&self.sizes).filter_map(|(database, size)| Some((database, clear(size)?)));
+        let reserved = target.reserved().0;
+        let sizes = (0..).zip(&self.sizes).filter(|(database, _)| Some(*database) != reserved);
+        let clears = sizes.filter_map(|(database, size)| Some((database, clear(size)?)));
         let flushes = !self.overwrites() && !earlier.is_empty();
         self.commit(ledger, clears.chain(flushes.then(|| (0, words(&[b"FUNCTION", b"FLUSH"])))))?;
         ledger.guard(target)?;

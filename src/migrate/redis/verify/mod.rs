@@ -25,6 +25,7 @@ use super::topology::Nodes;
 use super::{Endpoint, Error, Stop, Words, quoted, words};
 use crate::Notify;
 use crate::groups::{Groups, if_permitted};
+use crate::target::Capacity;
 use key::{Comparison, Dialect, Difference};
 
 /// The approximate size of the requests or replies of one round trip.
@@ -156,9 +157,10 @@ impl<'a> Verifier<'a> {
     pub(super) fn compare_all(&mut self) -> Result<Summary, Error> {
         let (groups, nodes) = (self.groups, self.nodes.connections.iter_mut());
         let offsets = nodes.map(Connection::replication_offset).collect::<Result<Vec<_>, _>>()?;
+        let reserved = Capacity::of(groups)?.reserved_database;
         for database in 0..DATABASES {
             self.compare_source_keys(database)?;
-            for client in groups.clients() {
+            for client in groups.clients().iter().filter(|_| Some(database) != reserved) {
                 self.find_extra_keys(client, database)?;
             }
             self.recheck(database)?;

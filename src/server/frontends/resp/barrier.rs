@@ -12,6 +12,7 @@ use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
+use kvorum_state::settings::{FOUNDING_ENTRY, group_limit};
 
 use super::RespFrontend;
 use crate::admission::TOO_MANY_OF_USER;
@@ -32,6 +33,10 @@ const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node c
 
 const LIMIT_IN_TRANSACTION: &[u8] = b"-ERR a limit of several nodes needs a log entry of its own; \
     send CONFIG SET outside the transaction\r\n";
+
+const LIMIT_BEFORE_UPGRADE: &[u8] =
+    b"-ERR CONFIG SET of a limit needs cluster version 12; change the limit's flag and restart \
+      each node, or upgrade all members and remove --hold-cluster-version\r\n";
 
 /// Returns the error of an `AUTH` or a `HELLO` whose cause is not its password.
 fn login_error(
@@ -173,6 +178,10 @@ impl RespFrontend {
                 out.truncate(start);
                 if is_queued {
                     out.extend_from_slice(LIMIT_IN_TRANSACTION);
+                    return Ok(());
+                }
+                if settings.iter().any(Setting::is_limit) && lacks_group_limits(turn) {
+                    out.extend_from_slice(LIMIT_BEFORE_UPGRADE);
                     return Ok(());
                 }
                 self.replicate_settings(client, turn, settings, out)
@@ -319,6 +328,13 @@ fn confirms_subscriptions(args: Arguments<'_>) -> bool {
     args.get(0).last_chunk().is_some_and(|end: &[u8; 9]| end.eq_ignore_ascii_case(b"subscribe"))
 }
 
+/// Whether the group has several members, and cannot replicate a limit yet.
+fn lacks_group_limits(turn: &TurnContext<'_>) -> bool {
+    !turn.node.raft().membership().is_alone()
+        && turn.node.applied() >= FOUNDING_ENTRY
+        && !turn.node.replicated().versions().supports(cluster_version::RELEASE_0_1_6)
+}
+
 /// Whether a setting goes through the log. While a member runs an older release,
 /// `notify-keyspace-events` remains a setting of each node.
 fn needs_entry(setting: &Setting, turn: &TurnContext<'_>) -> bool {
@@ -326,7 +342,11 @@ fn needs_entry(setting: &Setting, turn: &TurnContext<'_>) -> bool {
         Setting::Notices(_) => {
             turn.node.replicated().versions().supports(cluster_version::HARDENED)
         }
-        _ if setting.is_limit() => !turn.node.raft().membership().is_alone(),
+        // A stored limit would replace a local one at the next start.
+        _ if setting.is_limit() => {
+            !turn.node.raft().membership().is_alone()
+                || group_limit(turn.node.store(), setting).is_some()
+        }
         _ => setting.is_replicated(),
     }
 }

@@ -34,7 +34,7 @@ impl RespFrontend {
     }
 
     /// Returns true, and appends the error to `reply`, if a command selects the database that is
-    /// reserved for Consul's keys.
+    /// reserved for Consul's keys. The console may select it.
     #[inline]
     pub(super) fn reject_consul_database(
         &mut self,
@@ -47,7 +47,8 @@ impl RespFrontend {
         let is_rejected = args.len() == 2
             && args.get(0).eq_ignore_ascii_case(b"SELECT")
             && parse_integer(args.get(1)) == Some(number.into())
-            && turn.server.control.shared_consul_database != reserved;
+            && turn.server.control.shared_consul_database != reserved
+            && self.state.name() != kvorum_console::CLIENT_NAME;
         if is_rejected {
             let error = format!(
                 "-ERR database {number} is reserved for Consul's keys; use another, or start the \

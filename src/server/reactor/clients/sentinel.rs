@@ -17,6 +17,14 @@ impl Clients {
         }
     }
 
+    /// Records the limits of the group that this node ignores. A single node does so too.
+    #[inline]
+    pub fn follow_limits(&mut self, now: &Now, group: &mut RaftGroup) {
+        if self.server.has_unrecorded_limits() {
+            self.turn(now, group).record_outdated_limits();
+        }
+    }
+
     #[cold]
     fn check_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
         let was_leaderless = self.server.discovery.is_leaderless();

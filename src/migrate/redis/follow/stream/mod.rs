@@ -221,6 +221,7 @@ impl<'a, 'c> Applier<'a, 'c> {
                 self.copy_indexes(Some(name))?;
             }
             [name, ..] if is(name, "FLUSHALL") => self.flush(&self.shard.slots, 0..DATABASES)?,
+            [name, ..] if is(name, "FLUSHDB") && self.is_in_reserved_database() => {}
             [name, ..] if is(name, "FLUSHDB") => {
                 self.flush(&self.shard.slots, self.database()?..self.database()? + 1)?;
             }
@@ -231,7 +232,7 @@ impl<'a, 'c> Applier<'a, 'c> {
             // Valkey replicates the state of a slot migration.
             [name, verb, ..]
                 if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-            _ => match Restore::of(words) {
+            _ => match Restore::of(words).filter(|_| !self.is_in_reserved_database()) {
                 Some(restore) if self.is_large(&restore) || restore.is_newer() => {
                     self.restore(words, &restore)?;
                 }
@@ -246,7 +247,12 @@ impl<'a, 'c> Applier<'a, 'c> {
         translate(command, self.bytes_max, self.rules, &mut |words| {
             if pushed.is_ok() {
                 pushed = match self.screen.check(words) {
-                    Ok(()) => self.database().and_then(|database| self.push(database, words)),
+                    Ok(()) => self.database().and_then(|database| {
+                        match self.target.reserved().check_command(database, words) {
+                            Ok(()) => self.push(database, words),
+                            Err(cause) => self.skip(command, &cause),
+                        }
+                    }),
                     Err(cause) => self.skip(command, &cause),
                 };
             }
@@ -272,6 +278,10 @@ impl<'a, 'c> Applier<'a, 'c> {
 
     fn database(&self) -> Result<u8, Error> {
         check_database(self.offset.database)
+    }
+
+    fn is_in_reserved_database(&self) -> bool {
+        self.target.reserved().0.map(u32::from) == Some(self.offset.database)
     }
 
     fn flush(&mut self, slots: &Slots, databases: std::ops::Range<u8>) -> Result<(), Error> {
