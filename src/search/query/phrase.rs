@@ -33,6 +33,9 @@ impl Window {
     }
 }
 
+/// A document with more words and stems costs a phrase no more tests.
+const CHARGED_TOKENS_MAX: usize = 1 << 20;
+
 impl Matcher<'_> {
     /// Returns `None` if the tests of the document are used up.
     pub(super) fn has_phrase(&mut self, node: &Node, proximity: Proximity) -> Option<bool> {
@@ -47,7 +50,9 @@ impl Matcher<'_> {
         let filter = wanted.iter().fold(0_u128, |bits, (cell, _)| bits | 1 << (cell % 128));
         let (words, tokens) =
             (self.document.cells(Slot::WORD).len(), self.index.word_order(self.document)?.tokens());
-        self.spend(1 + tokens.len() / TOKENS_PER_TEST)?;
+        // One large document must not use up the tests, which would fail the whole query.
+        let (scale, mut ended) = (1 + tokens.len() / CHARGED_TOKENS_MAX, 0_usize);
+        self.spend(1 + tokens.len() / TOKENS_PER_TEST / scale)?;
 
         let starts = vec![None; parts.len()];
         let mut window = Window { proximity, starts, position: 0, parts: Vec::new() };
@@ -55,7 +60,10 @@ impl Matcher<'_> {
         for token in tokens {
             let is_stem = matches!(token, Token::Cell(cell) if cell as usize >= words);
             if !is_stem && !window.parts.is_empty() {
-                self.spend(1 + parts.len() / TOKENS_PER_TEST)?;
+                if ended.is_multiple_of(scale) {
+                    self.spend(1 + parts.len() / TOKENS_PER_TEST)?;
+                }
+                ended += 1;
                 if window.end_word() {
                     return Some(true);
                 }

@@ -158,6 +158,18 @@ mod long {
     }
 
     #[test]
+    fn a_document_that_would_exhaust_the_memory_is_found_by_its_first_words_and_tags() {
+        let mut node = Node::new();
+        node.write("FT.CREATE i SCHEMA t TEXT NOSTEM g TAG");
+        let text = String::from_iter((0..3_000_000).map(|number| format!("w{number} ")));
+        node.write(&format!("HSET k t `{text}` g x"));
+        for (query, found) in [("w7", "*2 :1 k"), ("@g:{x}", "*2 :1 k"), ("w2999999", "*1 :0")] {
+            assert_eq!(node.ask(&format!("FT.SEARCH i {query} NOCONTENT")), found, "{query}");
+        }
+        assert!(node.ask("FT.INFO i").contains("split it"));
+    }
+
+    #[test]
     fn a_large_property_passes_a_filter() {
         let mut node = Node::new();
         node.write("FT.CREATE i FILTER strlen(@body)>0 SCHEMA g TAG");
