@@ -50,6 +50,12 @@ pub struct SettingFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
     pub dns_listen: Option<String>,
 
+    /// Answer the DNS queries of other hosts in protected mode; DNS has no authentication [default:
+    /// false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Consul")]
+    pub dns_anonymous: Option<String>,
+
     /// Database that Consul's keys share with Redis clients; must match on all nodes [default: one
     /// of their own, or 0 in a store from before 0.1.6]
     #[arg(long, value_name = "N", help_heading = "Consul")]
@@ -214,7 +220,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             bootstrap_majority hold_cluster_version report_role sentinel_anonymous
             transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max
-            protected_mode tls_cert_login
+            protected_mode tls_cert_login dns_anonymous
             groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database

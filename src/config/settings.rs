@@ -158,6 +158,8 @@ pub struct ConsulSettings {
     pub listen: Option<String>,
     /// The address for DNS.
     pub dns_listen: Option<String>,
+    /// Whether DNS answers other hosts in protected mode.
+    pub dns_anonymous: bool,
     /// The database of the keys, if `is_shared`.
     pub database: u8,
     /// Whether `--consul-database` is set. Otherwise the store determines the database.
@@ -185,10 +187,18 @@ impl ConsulSettings {
                 false => Err("a name of up to 63 letters, digits, hyphens and underscores".into()),
             }
         };
+        let dns_listen = given(raw, "dns_listen", value::address)?;
+        let is_anonymous = |word: &str| match value::boolean(word)? {
+            true if dns_listen.is_none() => {
+                Err("possible without a DNS port; set --dns-listen".into())
+            }
+            is_anonymous => Ok(is_anonymous),
+        };
         let shared = given(raw, "consul_database", database)?;
         Ok(ConsulSettings {
             listen: given(raw, "consul_listen", value::address)?,
-            dns_listen: given(raw, "dns_listen", value::address)?,
+            dns_anonymous: given(raw, "dns_anonymous", is_anonymous)?.unwrap_or(false),
+            dns_listen,
             database: shared.unwrap_or(0),
             is_shared: shared.is_some(),
             datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
@@ -243,6 +253,13 @@ impl RedisSettings {
 }
 
 impl Settings {
+    /// Whether the DNS port serves only loopback clients. A query has no credentials, so a password
+    /// does not change this.
+    #[must_use]
+    pub fn protects_dns(&self) -> bool {
+        self.protected_mode != Some(false) && !self.consul.dns_anonymous
+    }
+
     /// Parses the raw values, and fits the defaults into the container's limits.
     ///
     /// # Errors

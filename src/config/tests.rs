@@ -191,7 +191,7 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
     };
     let switches = "audit_reads bootstrap_majority repair_from_peers require_login \
                     sentinel_anonymous spread_leaders tls_require_client_cert trace_peers \
-                    protected_mode tls_cert_login";
+                    protected_mode tls_cert_login dns_anonymous";
     for key in switches.split(' ') {
         assert_eq!(given(&format!("{key} = true"), key), ["true"]);
         assert_eq!(given(&format!("{key} = 'false'"), key), ["false"]);
@@ -516,6 +516,7 @@ fn a_setting_for_redis_clients_that_cannot_work_is_refused() {
         (&[("KVORUM_REPORT_ROLE", "leader")][..], "'actual' or 'master'"),
         (&[("KVORUM_REPORT_ROLE", "master"), ("KVORUM_FOLLOWER_WRITES", "redirect")], "'actual'"),
         (&[("KVORUM_SENTINEL_ANONYMOUS", "true")], "set --sentinel-listen"),
+        (&[("KVORUM_DNS_ANONYMOUS", "true")], "set --dns-listen"),
     ] {
         let settings = Settings::new(&raw(&[], environment).unwrap(), CgroupLimits::default());
         let line = settings.expect_err("must be refused").to_string();

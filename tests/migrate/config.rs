@@ -162,6 +162,8 @@ fn no_address_is_more_open_than_in_redis() {
         let settings = format!("protected_mode = false; {settings}");
         check(&format!("protected-mode no; port 7; bind {bind}"), &settings, note);
     }
+    let closed = "protected-mode no; bind a; requirepass hunter2";
+    check(closed, &format!("{password}; listen = 'a:6379'"), "");
     let restricted = "protected-mode no; bind a; user default on nopass ~* +@read";
     check(restricted, "listen = 'a:6379'", "set protected_mode = false after them");
 }

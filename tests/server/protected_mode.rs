@@ -147,15 +147,13 @@ fn a_remote_client_needs_a_password_or_a_certificate() {
 #[test]
 fn removing_the_password_does_not_open_the_server() {
     isolated(|| {
-        let _server = start(&["--dns-listen=0.0.0.0:7004"]);
+        let _server = start(&[]);
         assert_eq!(ask(&mut client(LOCAL), "ACL SETUSER default >secret"), "+OK");
         let (mut anonymous, mut known) = (client(REMOTE), client(REMOTE));
         assert!(ask(&mut anonymous, "GET k").starts_with("-NOAUTH"));
-        until("DNS is served", || (!is_dns_refused(REMOTE)).then_some(()));
         let replies = known.pipeline(&["AUTH secret", "ACL SETUSER default nopass", "SET k v"]);
         assert_eq!(replies, ["+OK "; 3]);
         assert!(is_refusal(&ask(&mut anonymous, "GET k")));
-        until("DNS is refused", || is_dns_refused(REMOTE).then_some(()));
     });
 }
 
@@ -183,5 +181,31 @@ fn an_upgraded_node_starts_only_after_a_decision_about_its_remote_clients() {
         assert_eq!(ask(&mut client(LOCAL), "ACL SETUSER default >secret"), "+OK");
         server.kill();
         try_start(&[]).unwrap();
+    });
+}
+
+#[test]
+fn a_password_opens_neither_dns_nor_an_etcd_port_without_authentication() {
+    isolated(|| {
+        let (data, held) = (tempfile::tempdir().unwrap(), "--hold-cluster-version=11");
+        let try_start = |flags: &[&str]| {
+            let ports = ["--dns-listen=0.0.0.0:7004", "--etcd-listen=0.0.0.0:7002", held];
+            Server::try_start(data.path(), &[&EVERYWHERE[..], &ports, flags].concat())
+        };
+        let mut server = try_start(&["--protected-mode"]).unwrap();
+        assert_eq!(ask(&mut client(LOCAL), "ACL SETUSER default >secret"), "+OK");
+        assert_eq!([LOCAL, REMOTE].map(is_dns_refused), [false, true]);
+        server.terminate();
+        assert!(try_start(&[]).err().unwrap().error_line().contains("--dns-anonymous"));
+
+        let mut server = try_start(&["--dns-anonymous"]).unwrap();
+        assert!(!is_dns_refused(REMOTE));
+        let changes = ["AUTH secret", "ACL SETUSER default etcdnologin"];
+        assert_eq!(client(LOCAL).pipeline(&changes), ["+OK "; 2]);
+        let reply = post(REMOTE, 7002, "POST /v3/kv/range", r#"{"key":"aw=="}"#);
+        assert!(reply.contains("etcdctl auth enable"), "{reply}");
+        server.terminate();
+        let exit = try_start(&["--dns-anonymous"]).err().unwrap();
+        assert!(exit.error_line().contains("etcdctl auth enable"));
     });
 }

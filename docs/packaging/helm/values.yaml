@@ -47,6 +47,7 @@ ports:
   etcd: 0
   memcached: 0
   consul: 0
+  # Answers every client that can reach it, without authentication.
   dns: 0
   # Needs TLS.
   console: 0

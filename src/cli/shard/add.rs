@@ -134,9 +134,16 @@ fn connect(
     match remote.try_report().map(|report| report.status) {
         Ok(status) => Ok((remote, status)),
         Err(second) if matches!(second.cause(), Cause::Denied | Cause::LoginRequired) => {
+            let remedy = match token {
+                Some(_) => "a new group needs the root's --password-file",
+                None => {
+                    "start the root and a new group with the same --password-file, or the new \
+                     group with --protected-mode=false until it is added"
+                }
+            };
             Err(Error::Refused(format!(
-                "cannot add {name}: {}; a new group needs the root's --password-file. For a \
-                 group with data, first give your user at the root the password that it has there",
+                "cannot add {name}: {}; {remedy}. For a group with data, first give your user at \
+                 the root the password that it has there",
                 ClientError::Call(error)
             )))
         }

@@ -58,7 +58,7 @@ pub(super) fn convert(
             "it stays on, because only the ACL commands restrict the user `default`; set \
              protected_mode = false after them",
         );
-    } else if protected_mode == Some(false) {
+    } else if protected_mode == Some(false) && anonymous == Anonymous::Unrestricted {
         conversion.set("protected_mode", false);
     } else if is_open && !hosts.iter().all(Host::is_loopback) {
         // Unlike Redis's protected mode, kvorum's admits the other users from any host.

@@ -33,11 +33,12 @@ const SINGLE_PORTS: [&str; 8] = [
 ];
 
 /// The further settings that only the root's member gets.
-const ROOT_ONLY: [&str; 5] = [
+const ROOT_ONLY: [&str; 6] = [
     "unix_socket",
     "unix_socket_mode",
     "sentinel_advertise",
     "sentinel_anonymous",
+    "dns_anonymous",
     "etcd_advertise",
 ];
 

@@ -12,7 +12,6 @@ use kvorum_http::Response;
 use super::pages::View;
 use super::query::ShutdownReason;
 use super::warnings::describe;
-use crate::auth::FORMER_CLIENTS;
 
 /// A reactor that has not responded for this long counts as stuck.
 pub const STUCK: Duration = Duration::from_secs(5);
@@ -85,7 +84,7 @@ pub fn ready(view: &View) -> Vec<Check> {
         ("indexes", Err("the node is rebuilding its search indexes; see INFO search".into()))
     });
     // Only a node that has started empty gets here: any other refuses to start.
-    let clients = report.refuses_former_clients.then(|| ("clients", Err(FORMER_CLIENTS.into())));
+    let clients = report.former_clients_problem.map(|problem| ("clients", Err(problem.into())));
     let first = [("stays", lifecycle), ("leader", leader)].into_iter().chain(clients);
     first.chain(conditions).chain([("read", read)]).chain(indexes).collect()
 }

@@ -74,8 +74,8 @@ pub struct Report {
     pub evicts: bool,
     /// Whether remote clients are served without authentication.
     pub is_open: bool,
-    /// Whether protected mode may refuse the clients of an earlier release.
-    pub refuses_former_clients: bool,
+    /// The problem, if protected mode may refuse the clients of an earlier release.
+    pub former_clients_problem: Option<&'static str>,
     /// The number of key watches.
     pub watches: u64,
     /// The connection limit.
@@ -184,7 +184,7 @@ impl Report {
             http_listen: server.config.http_listen.clone(),
             evicts: node.config().evict != kvorum_core::Evict::None,
             is_open: server.is_open(),
-            refuses_former_clients: server.users.refuses_former_clients(node),
+            former_clients_problem: server.users.former_clients_problem(node),
             watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,

@@ -34,7 +34,7 @@ pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
 use logins::Logins;
 pub use logins::{Answer, Digest, Target, Ticket, Verdict};
 pub use own_password::{Overruled, OwnPassword};
-pub use protection::{FORMER_CLIENTS, Protection, is_remote};
+pub use protection::{Protection, is_remote};
 
 /// The start of a [delegation](Access::delegation).
 pub const DELEGATION: &str = "for ";

@@ -13,11 +13,21 @@ use kvorum_protocol::cluster_version::{OLDEST, Rules};
 
 use super::{Access, Account, Users};
 
-/// The problem of a node that [would refuse former clients](Users::refuses_former_clients).
-pub const FORMER_CLIENTS: &str = "this store comes from a release that served all hosts without a \
+/// The problem of an upgraded store without a password.
+const FORMER_CLIENTS: &str = "this store comes from a release that served all hosts without a \
     password, and protected mode refuses those clients; set a password with --password-file, keep \
     the server open with --protected-mode=false, or confirm with --protected-mode=true that all \
     clients use loopback or authenticate";
+
+/// The problem of an upgraded store that has a password, and `etcdnologin`.
+const FORMER_ETCD_CLIENTS: &str = "this store comes from a release that served etcd clients of \
+    all hosts without a password, and protected mode refuses those clients; keep serving them with \
+    --protected-mode=false, or start with --protected-mode=true and run `etcdctl auth enable`";
+
+/// The problem of an upgraded store whose DNS port listens beyond loopback.
+const FORMER_DNS_CLIENTS: &str = "this store comes from a release that answered the DNS queries of \
+    all hosts, and protected mode refuses them; keep answering them with --dns-anonymous, or \
+    confirm with --protected-mode=true that all DNS clients use loopback";
 
 /// This node's settings for clients without a password.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +36,8 @@ pub struct Protection {
     pub mode: Option<bool>,
     /// Whether other hosts can reach a client port.
     pub is_exposed: bool,
+    /// Whether other hosts can reach the DNS port, and it refuses them.
+    pub refuses_dns_clients: bool,
     /// `--tls-cert-login=false`.
     pub ignores_certificates: bool,
 }
@@ -65,15 +77,30 @@ impl Users {
             && self.enabled(name).is_some_and(|account| self.is_open(&account))
     }
 
-    /// Whether the store may have anonymous remote clients from before protected mode, and the
-    /// operator has not decided about them. The upgrade must not go on to the next node then.
-    pub fn refuses_former_clients(&self, node: &Node) -> bool {
+    /// Returns the problem and its remedy if the store may have anonymous remote clients from
+    /// before protected mode, and the operator has not decided about them. The upgrade must not go
+    /// on to the next node then.
+    pub fn former_clients_problem(&self, node: &Node) -> Option<&'static str> {
+        let Protection { mode, is_exposed, refuses_dns_clients, .. } = self.protection;
         let version = node.replicated().versions().stored();
         let is_new = version == OLDEST && node.replicated().is_blank();
-        self.protection.mode.is_none()
-            && self.protection.is_exposed
-            && !(is_new || Rules::of(version).is_closed_by_default)
-            && (self.allows_anonymous() || !self.etcd_needs_login())
+        if mode.is_some() || is_new || Rules::of(version).is_closed_by_default {
+            None
+        } else if is_exposed && self.allows_anonymous() {
+            Some(FORMER_CLIENTS)
+        } else if is_exposed && !self.etcd_needs_login() {
+            Some(FORMER_ETCD_CLIENTS)
+        } else {
+            refuses_dns_clients.then_some(FORMER_DNS_CLIENTS)
+        }
+    }
+
+    /// Whether anonymous clients have more access to the etcd keys than to the Redis keys, although
+    /// `default` has no `etcdnologin` that asks for it.
+    pub fn leaves_etcd_open(&self) -> bool {
+        self.anonymous_access().account.is_some_and(|default| {
+            default.user.etcd().needs_login().is_none() && default.user.has_wider_etcd_access()
+        })
     }
 
     /// Takes the administration from a `default` user that needs no password, if the etcd keyspace

@@ -163,6 +163,18 @@ impl ServerContext {
         if self.users.protection.is_exposed && self.users.is_protected() && self.users.are_known() {
             log::warn!("{PROTECTED_MODE}");
         }
+        if self.users.protection.refuses_dns_clients {
+            log::warn!(
+                "in protected mode, the DNS port refuses the queries of other hosts; answer them \
+                 with --dns-anonymous"
+            );
+        }
+        if self.config.etcd_port.is_some() && self.users.leaves_etcd_open() {
+            log::warn!(
+                "the user `default` is restricted, but anonymous etcd clients still have the whole \
+                 keyspace; unless they need it, run `kvorum user set default resetetcd`"
+            );
+        }
         if !self.users.can_authenticate() {
             log::warn!(
                 "--require-login is set, but no user has a password, so no client can \

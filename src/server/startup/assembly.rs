@@ -24,7 +24,7 @@ use super::endpoints;
 use super::error::ServeError;
 use super::ports::Ports;
 use crate::admission::ClientTls;
-use crate::auth::{FORMER_CLIENTS, OwnPassword, Protection, Users};
+use crate::auth::{OwnPassword, Protection, Users, is_remote};
 use crate::clock;
 use crate::disks::Disks;
 use crate::logging::{AuditFile, AuditLog};
@@ -116,7 +116,7 @@ impl Prepared {
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, undecided);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
-        protect(&mut server, &settings, ports.are_exposed(), &node)?;
+        protect(&mut server, &settings, &ports, &node)?;
         if let Some(peers) = &mut peers {
             peers.authentication.follow(&server.users);
         }
@@ -205,16 +205,21 @@ impl Prepared {
 fn protect(
     server: &mut ServerContext,
     settings: &Settings,
-    is_exposed: bool,
+    ports: &Ports,
     node: &Node,
 ) -> Result<(), ServeError> {
-    let (mode, ignores_certificates) = (settings.protected_mode, !settings.tls_cert_login);
-    server.users.protection = Protection { mode, is_exposed, ignores_certificates };
+    let is_dns_exposed = ports.dns.as_ref().is_some_and(|dns| is_remote(dns.address));
+    server.users.protection = Protection {
+        mode: settings.protected_mode,
+        is_exposed: ports.are_exposed(),
+        refuses_dns_clients: is_dns_exposed && settings.protects_dns(),
+        ignores_certificates: !settings.tls_cert_login,
+    };
     server.control.settings.is_protected = server.users.protection.is_on();
     server.users.reload(node);
-    match server.users.refuses_former_clients(node) {
-        true => Err(ServeError::system("start")(std::io::Error::other(FORMER_CLIENTS))),
-        false => Ok(()),
+    match server.users.former_clients_problem(node) {
+        Some(problem) => Err(ServeError::system("start")(std::io::Error::other(problem))),
+        None => Ok(()),
     }
 }
 

@@ -86,7 +86,7 @@ impl EarlyPorts {
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
             consul: consul.map(|at| bind("--consul-listen", at)).transpose()?,
-            dns: open_dns(&settings.consul)?,
+            dns: open_dns(&settings.consul, settings.protects_dns())?,
             http: HttpPorts::open(settings, certificates)?,
         })
     }
@@ -181,8 +181,7 @@ impl Ports {
             [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached, &self.consul];
         let listeners = std::iter::once(&self.clients).chain(others.into_iter().flatten());
         let addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
-        let dns = self.dns.as_ref().map(|dns| dns.address);
-        addresses.map(|address| address.ip()).chain(dns).any(is_remote)
+        addresses.map(|address| address.ip()).any(is_remote)
     }
 }
 
@@ -224,13 +223,13 @@ pub fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
 }
 
 /// Starts serving DNS, if it is configured.
-fn open_dns(settings: &ConsulSettings) -> Result<Option<Dns>, ServeError> {
+fn open_dns(settings: &ConsulSettings, is_protected: bool) -> Result<Option<Dns>, ServeError> {
     let (flag, Some(address)) = ("--dns-listen", &settings.dns_listen) else { return Ok(None) };
     let listener = bind(flag, address)?;
     let local = listener.local_addrs().map_err(ServeError::system("read the DNS port"))?;
-    let dns = Dns::start(listener, &local, settings.datacenter.clone()).map_err(|source| {
-        ServeError::Listen { flag, address: format!("{address} (UDP)"), source }
-    })?;
+    let dns = Dns::start(listener, &local, settings.datacenter.clone(), is_protected).map_err(
+        |source| ServeError::Listen { flag, address: format!("{address} (UDP)"), source },
+    )?;
     local.iter().for_each(|local| log::info!("DNS at {local}"));
     Ok(Some(dns))
 }

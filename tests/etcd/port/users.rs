@@ -9,9 +9,10 @@ use kvorum_tls::{ClientFiles, Identity};
 use super::{Node, code, redis, watch};
 use crate::harness::{Kvorum, Unary as _, bytes, get, get_from, put, txn};
 use crate::support::certificates::Certificates;
+use crate::support::ports::free_address;
 use crate::support::process::Run as _;
-use crate::support::resp::Resp;
-use crate::support::server::kvorum;
+use crate::support::resp::{Resp, ask};
+use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, until};
 
 /// The rule for the password `secret`, as a hash that is quick to check.
@@ -186,6 +187,9 @@ fn the_default_user_loses_the_keyspace_with_the_redis_keys() {
         ("-flushall -set -get", true, true),
         ("-@all +@read +@write", true, true),
         ("resetkeys -@all etcd~*", true, true),
+        ("resetkeys -@all etcd%R~*", true, false),
+        ("resetkeys -@all etcd%W~*", false, true),
+        ("resetkeys -@all etcd~a~*", false, false),
         ("-@write", true, false),
         ("resetkeys ~cache:*", false, false),
         ("-@all etcd~public/*", false, false),
@@ -203,4 +207,40 @@ fn the_default_user_keeps_the_keyspace_below_cluster_version_12() {
     let node = Node::start(&["--hold-cluster-version=11"]);
     assert_eq!(node.redis("ACL SETUSER default resetkeys"), "+OK");
     put("k", "v").send(&node.client());
+}
+
+#[test]
+fn a_default_user_from_an_earlier_version_is_reported_and_can_be_narrowed() {
+    let (data, port) = (tempfile::tempdir().unwrap(), format!("--etcd-listen={}", free_address()));
+    let mut server = Server::start_in(data.path(), &[&port, "--hold-cluster-version=11"]);
+    let admin = format!("ACL SETUSER admin on {SECRET} ~* +@all");
+    let changes = [&admin, "ACL SETUSER default resetkeys -@all"];
+    assert_eq!(Resp::connect(server.address()).pipeline(&changes), ["+OK "; 2]);
+    assert!(!server.terminate().stderr.contains("resetetcd"));
+
+    let mut server = Server::start_in(data.path(), &[&port]);
+    server.wait_for_log("kvorum user set default resetetcd");
+    let mut admin = Resp::connect(server.address());
+    admin.pipeline(&["AUTH admin secret"]);
+    assert!(ask(&mut admin, "ACL GETUSER default").contains("etcd~*"));
+    until("the rule is removed at cluster version 12", || {
+        assert_eq!(ask(&mut admin, "ACL SETUSER default resetkeys -@all"), "+OK");
+        (!ask(&mut admin, "ACL GETUSER default").contains("etcd~*")).then_some(())
+    });
+}
+
+#[test]
+fn authentication_for_etcd_leaves_an_administrator() {
+    let node = Node::start(&[]);
+    let is_refused = |reply: String| reply.contains("nobody could change users");
+    assert!(is_refused(node.redis("ACL SETUSER default etcdlogin")));
+    log_in(&node, "root", "~* &* +@all");
+    assert_eq!(node.redis("ACL SETUSER default etcdlogin"), "+OK");
+    let mut root = Resp::connect(node.server.address());
+    root.pipeline(&["AUTH root secret"]);
+    for change in ["ACL DELUSER root", "ACL SETUSER root off"] {
+        assert!(is_refused(ask(&mut root, change)), "{change}");
+    }
+    assert_eq!(ask(&mut root, &format!("ACL SETUSER default {SECRET}")), "+OK");
+    assert_eq!(ask(&mut root, "ACL SETUSER root -@admin"), "+OK");
 }

@@ -57,6 +57,9 @@ the pods, and so that a pod of an older release never reads a setting that it la
 {{- $_ := set $all (trimPrefix "client_" (printf "%s_listen" $name)) (printf "[::]:%v" $port) }}
 {{- end }}
 {{- end }}
+{{- if $values.ports.dns }}
+{{- $_ := set $all "dns_anonymous" "true" }}
+{{- end }}
 {{- $_ := set $all "cluster_secret_file" "/run/secrets/kvorum/cluster-secret" }}
 {{- $_ := set $all "password_file" "/run/secrets/kvorum/default-password" }}
 {{- /* With resident_max, memory_max also counts the values on the disk. */}}

@@ -251,10 +251,22 @@ pub fn administers(user: &User) -> bool {
     user.is_on() && can_log_in && user.permits_administration().is_ok()
 }
 
+/// Like [`administers`], but excludes a `default` user that has `etcdlogin` and no password,
+/// because the server denies it the administration.
+fn counts_as_administrator(keys: &dyn Keyspace, name: &[u8], user: &User) -> bool {
+    let is_confined = Rules::of(keys.cluster_version()).is_closed_by_default
+        && name == DEFAULT.as_bytes()
+        && user.needs_no_password()
+        && user.etcd().needs_login() == Some(true);
+    administers(user) && !is_confined
+}
+
 /// Returns whether any user that `counted` accepts is an administrator.
 fn has_administrator(keys: &dyn Keyspace, counted: impl Fn(&[u8]) -> bool) -> bool {
-    let counted = names(keys).into_iter().filter(|name| counted(name));
-    counted.filter_map(|name| user_of(keys, &name)).any(|user| administers(&user))
+    let mut counted = names(keys).into_iter().filter(|name| counted(name));
+    counted.any(|name| {
+        user_of(keys, &name).is_some_and(|it| counts_as_administrator(keys, &name, &it))
+    })
 }
 
 const NO_ADMINISTRATOR_LEFT: CommandError<'static> = CommandError::Words(
@@ -297,8 +309,9 @@ fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
         reply.error(format!("ERR user '{name}{remedy}").as_bytes());
         return Ok(());
     }
-    if before.as_ref().is_some_and(administers)
-        && !administers(&user)
+    let is_administrator = |user: &User| counts_as_administrator(keys, name.as_bytes(), user);
+    if before.as_ref().is_some_and(is_administrator)
+        && !is_administrator(&user)
         && !has_administrator(keys, |other| other != name.as_bytes())
     {
         return Err(NO_ADMINISTRATOR_LEFT);

@@ -30,6 +30,9 @@ const PASSWORDS_MAX: usize = 8;
 /// The start of a rule that adds a pattern for the names of Consul's services.
 const SERVICE: &[u8] = b"service~";
 
+/// The modifiers that take away all keys or all commands.
+const RESETS: [&[u8]; 3] = [b"resetkeys", b"-@all", b"nocommands"];
+
 /// Why an `ACL SETUSER` modifier is rejected. Displays as Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModifierError {
@@ -363,19 +366,37 @@ impl User {
     /// changed `before` take the Redis keys, unless they grant it again. No operator has asked for
     /// the pattern with which that user starts.
     pub(super) fn narrow_initial_etcd_rule(&mut self, before: &User, modifiers: &[Vec<u8>]) {
-        if modifiers.iter().any(|word| EtcdGrants::is_rule(word) && word.ends_with(b"~*")) {
-            return;
+        let mut granted = EtcdGrants::default();
+        for rule in modifiers.iter().filter(|word| EtcdGrants::is_rule(word)) {
+            granted.add(rule).expect("the modifiers have been applied");
         }
-        // Each use has two commands, so that denying a single command changes nothing else.
-        let reads: [&[&[u8]]; 2] = [&[b"GET", b"*"], &[b"HGET", b"*", b"f"]];
-        let writes: [&[&[u8]]; 2] = [&[b"SET", b"*", b"v"], &[b"HSET", b"*", b"f", b"v"]];
-        for (usage, commands) in [(EtcdUse::Read, reads), (EtcdUse::Write, writes)] {
-            let has_keys =
-                |user: &User| commands.iter().any(|it| user.permits_words(it, 0).is_ok());
-            if has_keys(before) && !has_keys(self) {
+        // A user that lost its Redis keys below cluster version 12 still has the pattern.
+        let is_reset = |word: &Vec<u8>| RESETS.iter().any(|it| word.eq_ignore_ascii_case(it));
+        let resets = modifiers.iter().any(is_reset);
+        for usage in [EtcdUse::Read, EtcdUse::Write] {
+            let loses_keys =
+                (resets || before.has_redis_keys(usage)) && !self.has_redis_keys(usage);
+            if loses_keys && !granted.permit_all(usage) {
                 self.etcd.revoke_whole_keyspace(usage);
             }
         }
+    }
+
+    /// Whether it may read, or write, all Redis keys.
+    fn has_redis_keys(&self, usage: EtcdUse) -> bool {
+        // Each use has two commands, so that denying a single command changes nothing else.
+        let commands: [&[&[u8]]; 2] = match usage {
+            EtcdUse::Read => [&[b"GET", b"*"], &[b"HGET", b"*", b"f"]],
+            EtcdUse::Write => [&[b"SET", b"*", b"v"], &[b"HSET", b"*", b"f", b"v"]],
+        };
+        commands.iter().any(|words| self.permits_words(words, 0).is_ok())
+    }
+
+    /// Whether it may read or write all etcd keys, but not all Redis keys.
+    #[must_use]
+    pub fn has_wider_etcd_access(&self) -> bool {
+        let is_wider = |usage| self.etcd.permit_all(usage) && !self.has_redis_keys(usage);
+        is_wider(EtcdUse::Read) || is_wider(EtcdUse::Write)
     }
 
     /// Returns the user without the commands that administer the server.

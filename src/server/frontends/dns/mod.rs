@@ -56,14 +56,13 @@ pub struct Dns {
     /// The address of this machine, for a single node.
     pub address: IpAddr,
     list_servers_at: Instant,
-    /// The generation of the users for which the thread knows about protected mode.
-    users_generation: Option<u64>,
     /// Always empty: the thread owns the connections.
     woken: Vec<u64>,
 }
 
 impl Dns {
-    /// Serves TCP on a listener, and UDP on its `addresses`.
+    /// Serves TCP on a listener, and UDP on its `addresses`. If it `is_protected`, it refuses
+    /// remote clients.
     ///
     /// # Errors
     /// A UDP port is in use, or the thread cannot start.
@@ -71,9 +70,10 @@ impl Dns {
         listener: impl Listen,
         addresses: &[SocketAddr],
         datacenter: String,
+        is_protected: bool,
     ) -> io::Result<Dns> {
         let (updates, receiver) = sync_channel(UPDATES_MAX);
-        let shared = worker::spawn(listener, addresses, datacenter, receiver)?;
+        let shared = worker::spawn(listener, addresses, datacenter, is_protected, receiver)?;
         Ok(Dns {
             shared,
             updates,
@@ -83,7 +83,6 @@ impl Dns {
             retry_at: Instant::default(),
             address: addresses[0].ip(),
             list_servers_at: Instant::default(),
-            users_generation: None,
             woken: Vec::new(),
         })
     }
@@ -117,10 +116,6 @@ impl Service for Dns {
     }
 
     fn advance(&mut self, host: &mut Host<'_>) {
-        let generation = Some(host.users().generation());
-        if std::mem::replace(&mut self.users_generation, generation) != generation {
-            self.shared.is_protected.store(host.users().is_protected(), Ordering::Release);
-        }
         if self.progress == Progress::Starting && host.node().leader().is_some() {
             self.progress = match host.barrier(0) {
                 Ok(ReadOutcome::Ready(..)) => Progress::Following,

@@ -36,7 +36,7 @@ pub struct Shared {
     pub waker: Waker,
     pub is_stopped: AtomicBool,
     /// Whether only loopback clients are served.
-    pub is_protected: AtomicBool,
+    is_protected: bool,
     pub udp: Counts,
     pub tcp: Counts,
 }
@@ -56,7 +56,7 @@ impl Answers {
 
     pub fn reply(&mut self, query: &[u8], client: IpAddr, transport: Transport) -> Option<&[u8]> {
         self.update();
-        let is_refused = is_remote(client) && self.shared.is_protected.load(Ordering::Acquire);
+        let is_refused = is_remote(client) && self.shared.is_protected;
         let (code, reply) = match is_refused {
             true => self.responder.refuse(query),
             false => self.responder.answer(query, transport),
@@ -73,6 +73,7 @@ pub fn spawn(
     listener: impl Listen,
     addresses: &[SocketAddr],
     datacenter: String,
+    is_protected: bool,
     updates: Receiver<Update>,
 ) -> io::Result<Arc<Shared>> {
     let poll = Poll::new()?;
@@ -81,7 +82,7 @@ pub fn spawn(
     for (token, socket) in (FIRST_UDP..).zip(&mut sockets) {
         poll.registry().register(socket, Token(token), Interest::READABLE)?;
     }
-    let (waker, (is_stopped, is_protected, udp, tcp)) =
+    let (waker, (is_stopped, udp, tcp)) =
         (Waker::new(poll.registry(), Token(WAKER))?, Default::default());
     let shared = Arc::new(Shared { waker, is_stopped, is_protected, udp, tcp });
     let handle = Arc::clone(&shared);

@@ -54,7 +54,10 @@ impl Credentials {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
                 let access = client.protect(host, users.anonymous_etcd_access());
                 if access.is_protected && users_are_known {
-                    return Err(Status::PROTECTED_MODE);
+                    return Err(match users.allows_anonymous() {
+                        true => Status::PROTECTED_MODE,
+                        false => Status::AUTH_DISABLED,
+                    });
                 }
                 let anonymous = Some(access).filter(|it| !it.needs_login());
                 // This lifts the limits of a connection that has yet to authenticate.
@@ -152,7 +155,8 @@ impl Caller {
     pub fn has_unknown_user(&self) -> bool {
         let errors = [Error::InvalidAuthToken, Error::PermissionDenied, Error::NoLeader];
         self.access.as_ref().is_err_and(|status| {
-            *status == Status::PROTECTED_MODE || errors.map(Status::from).contains(status)
+            [Status::PROTECTED_MODE, Status::AUTH_DISABLED].contains(status)
+                || errors.map(Status::from).contains(status)
         })
     }
 

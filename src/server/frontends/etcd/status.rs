@@ -50,6 +50,14 @@ impl Status {
     /// A remote client has presented no password.
     pub const PROTECTED_MODE: Status = Status::fixed(Code::PermissionDenied, PROTECTED_MODE);
 
+    /// Like `PROTECTED_MODE`, in a store whose other ports need a password.
+    pub const AUTH_DISABLED: Status = Status::fixed(
+        Code::PermissionDenied,
+        "kvorum is running in protected mode, which serves etcd clients without a password only \
+         over loopback; run `etcdctl auth enable` and authenticate, or open the etcd port to all \
+         hosts with --protected-mode=false",
+    );
+
     /// The node's group does not have the keyspace.
     pub const NOT_ROOT: Status = Status::fixed(
         Code::FailedPrecondition,
