@@ -106,7 +106,7 @@ impl Matcher<'_> {
             count += usize::from(wanted.len() > before);
         }
         let tokens = self.index.word_order(self.document).filter(|_| count > 1)?.tokens();
-        self.spend(1 + tokens.len() / TOKENS_PER_TEST)?;
+        self.spend(1 + tokens.len().min(CHARGED_TOKENS_MAX) / TOKENS_PER_TEST)?;
         wanted.sort_unstable();
         let filter = wanted.iter().fold(0_u128, |bits, (cell, _)| bits | 1 << (cell % 128));
         let (words, mut position) = (self.document.cells(Slot::WORD).len(), 0);
