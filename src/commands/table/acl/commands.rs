@@ -190,6 +190,12 @@ fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     }
 }
 
+/// Returns the modifiers without a final `nx`, which is no rule.
+fn without_nx(mut modifiers: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    modifiers.pop_if(|last| is(last, "nx"));
+    modifiers
+}
+
 /// Applies modifiers to a user. The error is the text of the reply.
 fn apply(user: &mut User, modifiers: &[Vec<u8>], cluster_version: u16) -> Result<(), Vec<u8>> {
     modifiers.iter().try_for_each(|modifier| {
@@ -218,13 +224,11 @@ pub fn is_malformed_setuser(call: Call<'_>, keys: &dyn Keyspace, out: &mut Vec<u
         matches!(User::default().change(modifier), Err(Syntax | Unknown | Hash))
     };
     // The reply names the first error, as that of an entry does.
-    let checked = modifiers(args).and_then(|mut all| {
-        all.pop_if(|last| is(last, "nx"));
-        match all.iter().any(is_malformed) {
+    let checked =
+        modifiers(args).map(without_nx).and_then(|all| match all.iter().any(is_malformed) {
             true => apply(&mut user.unwrap_or_default(), &all, NEWEST),
             false => Ok(()),
-        }
-    });
+        });
     checked.inspect_err(|text| reply.error(text)).is_err()
 }
 
@@ -238,7 +242,7 @@ pub fn changed_default(before: &User, args: Arguments<'_>) -> Option<User> {
     if args.len() < 3 || !is(args.get(1), "setuser") || args.get(2) != DEFAULT.as_bytes() {
         return None;
     }
-    let (mut user, modifiers) = (before.clone(), modifiers(args).ok()?);
+    let (mut user, modifiers) = (before.clone(), without_nx(modifiers(args).ok()?));
     modifiers.iter().try_for_each(|modifier| user.change(modifier)).ok()?;
     user.narrow_initial_etcd_rule(before, &modifiers);
     Some(user)
