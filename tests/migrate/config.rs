@@ -278,7 +278,7 @@ fn users_have_the_permissions_that_they_have_in_redis() {
     let files = Files::new(
         "acl-pubsub-default allchannels\nrename-command FLUSHALL ''\n\
          user default on >hunter2 ~* +@read\nuser admin on >old >hunter2 <old ~* +@all\n\
-         user app on >hunter2 \"~it's\" %R~read:* +@string +publish (~other:* +@all)\n\
+         user app on >hunter2 \"~it's\" %R~read:* +@string +publish (~other:* +@all +flushdb)\n\
          user gone off >hunter2 ~* +@all\n",
     );
     let converted = files.convert();
