@@ -388,8 +388,8 @@ pub fn features_above(held: u16) -> String {
             "key patterns for SCAN, KEYS and RANDOMKEY in scripts and transactions that write, \
              the full check of WATCH for a missing key, the expiry of a key that a script stores \
              with a past time, the leader's time at all members, the return to a corrected clock, \
-             the replicated --password-file, \
-             CLIENT PAUSE, CONFIG SET of a limit for several nodes, a database for Consul alone",
+             the replicated --password-file, CLIENT PAUSE, CONFIG SET of a limit for several \
+             nodes, a reserved database",
         ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
