@@ -87,6 +87,7 @@ impl Ward {
         let mut places = Vec::from_iter((0..3).map(|_| place()));
         let mut ports = Vec::new();
         for (place, flags) in places.iter_mut().zip([own, others, others]) {
+            place.arguments.push("--consul-database=0".into());
             ports.push(["http", "memcached", "consul", "etcd"].map(|port| {
                 let address = free_address();
                 place.arguments.push(format!("--{port}-listen={address}"));

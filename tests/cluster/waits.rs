@@ -62,6 +62,7 @@ mod long {
         for (place, ports) in places.iter_mut().zip(&ports) {
             let flags = ["etcd", "consul", "memcached"].iter().zip(ports);
             place.arguments = flags.map(|(name, port)| format!("--{name}-listen={port}")).collect();
+            place.arguments.push("--consul-database=0".into());
         }
         let mut cluster = Cluster::prepare_at(places, 3, PATIENT);
         (1..=3).for_each(|id| cluster.start_node(id));
