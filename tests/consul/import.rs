@@ -217,7 +217,8 @@ mod slow {
     fn the_source_may_need_tls_and_a_token() {
         let (files, target) = (Certificates::new(), Server::start(&[]));
         let flags = files.flags("node");
-        let flags = flags.iter().map(String::as_str).chain(["--tls=optional"]);
+        let flags =
+            flags.iter().map(String::as_str).chain(["--tls=optional", "--consul-database=0"]);
         let (source, api) = node(&Vec::from_iter(flags));
         redis(&source, "SET k v|ACL SETUSER default >secret");
         let (address, ca) = (&api.address, files.word("ca.crt"));

@@ -236,7 +236,9 @@ impl World {
 
     fn change_user(&mut self, user: &str) {
         let prefix = *["a", "b", ""].choose(&mut self.rng).unwrap();
-        let line = format!("ACL SETUSER {user} reset on nopass ~{prefix}* +@all -@admin");
+        let line = format!(
+            "ACL SETUSER {user} reset on nopass ~{prefix}* +@all -@admin +flushdb +flushall +swapdb"
+        );
         assert_eq!(self.replica.call(&line), "+OK");
         self.story.push(line);
         self.model.users.insert(user.to_owned(), prefix.to_owned());

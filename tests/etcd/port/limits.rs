@@ -75,7 +75,12 @@ fn a_canceled_lock_does_not_release_its_repetition_at_another_member() {
 /// Begins two watches of 12 MB, and returns the Consul port, whose listing needs their memory.
 fn watch_beside_listing() -> (Node, Frames, String) {
     let consul = free_address();
-    let node = Node::start(&["--consul-listen", &consul, "--client-output-max=7mb"]);
+    let node = Node::start(&[
+        "--consul-database=0",
+        "--consul-listen",
+        &consul,
+        "--client-output-max=7mb",
+    ]);
     fill(&node, 12);
     let mut client = Resp::connect(node.server.address());
     for key in 0..35 {
