@@ -166,6 +166,8 @@ mod slow {
         set_policy("noeviction");
         ask(follower, "CONFIG SET maxmemory 1");
         until("writes are refused", || (!set(0)).then_some(()));
+        // The limit has reached the other machines, so it does not end with this one.
+        ask(follower, &format!("CONFIG SET maxmemory {LIMIT}"));
         machines.run("machine resume 1");
         machines.terminate(1);
         (0..100).for_each(|at| until("the limit is lifted", || set(at).then_some(())));
