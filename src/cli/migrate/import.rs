@@ -23,8 +23,8 @@ use crate::servers::{ClientFlags, invalid};
 /// Import keys from JSON, from the files of Redis, etcd or Consul, or from a running server
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
-/// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
-/// the same names, unless --keep-existing is given. An AOF needs an empty target. Expired keys
+/// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite existing
+/// keys, unless --keep-existing is given. An AOF needs an empty target. Expired keys
 /// are skipped. The exit code is 1 if data is known to be missing or changed, unless a flag accepts
 /// that.
 ///

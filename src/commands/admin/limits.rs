@@ -13,7 +13,7 @@ const SEPARATOR: char = ';';
 pub struct GroupLimit {
     /// The limit.
     pub setting: Setting,
-    /// The same limit, as the node that received the command was started with it.
+    /// The value of its flag at the node that received `CONFIG SET`.
     pub flag: Option<Setting>,
 }
 

@@ -93,7 +93,7 @@ pub struct Options {
     pub allows_truncated: bool,
 }
 
-/// What an input has beside the pairs that are stored or kept.
+/// The libraries and indexes of an input, and the counts of its skipped data.
 #[derive(Default)]
 pub struct Rest {
     /// Whether the input has nothing but whitespace.
@@ -114,7 +114,7 @@ pub struct Imported {
     pub stored: u64,
     /// The number of pairs whose key existed.
     pub kept: u64,
-    /// All else.
+    /// The libraries, the indexes and the skipped data.
     pub rest: Rest,
     groups: Groups,
     capacity: Option<Capacity>,

@@ -18,7 +18,7 @@ use kvorum_protocol::resp::Arguments;
 use super::hashes::hash_of_default;
 use super::{Users, derived_password, has_own_users, sha256};
 
-/// What a node keeps of its password.
+/// The values that a node derives from its password, which it does not keep.
 pub struct OwnPassword {
     /// The hash, as `default` stores it.
     pub hash: Box<str>,

@@ -33,8 +33,9 @@ pub struct Authentication {
     choices: Vec<Option<Secret>>,
     /// The choice that a peer has last accepted.
     confirmed: usize,
-    /// Whether clients must authenticate, and whether the secret is a valid password.
+    /// Whether clients must authenticate.
     is_closed: bool,
+    /// Whether the secret is a valid password.
     is_valid: bool,
     /// The generation of the users from which `choices` are.
     generation: Option<u64>,
