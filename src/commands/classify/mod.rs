@@ -20,15 +20,21 @@ use crate::spec::flag::Flag;
 use crate::spec::traits::{Reach, Role};
 use crate::table::resolve;
 
-fn any_call(request: &Request<'_>, mut test: impl FnMut(Call<'_>) -> bool) -> bool {
-    match *request {
-        Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
-            test(call)
-        }
-        Request::Read(Read::Transaction(all))
-        | Request::Write(Command { op: Op::Transaction(all), .. }) => {
-            all.calls(true).chain(all.calls(false)).any(test)
-        }
+fn any_call(request: &Request<'_>, test: impl FnMut(Call<'_>) -> bool) -> bool {
+    let op = match *request {
+        Request::Read(Read::Call(call)) => Op::Call(call),
+        Request::Read(Read::Transaction(all)) => Op::Transaction(all),
+        Request::Write(Command { op, .. }) => op,
+        _ => return false,
+    };
+    any_call_of(&op, test)
+}
+
+#[inline(always)]
+fn any_call_of(op: &Op<'_>, mut test: impl FnMut(Call<'_>) -> bool) -> bool {
+    match *op {
+        Op::Call(call) => test(call),
+        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(test),
         _ => false,
     }
 }
@@ -50,7 +56,7 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
 #[inline]
 #[must_use]
 pub fn may_run_script(command: &Command<'_>) -> bool {
-    any_call(&Request::Write(*command), |call| {
+    any_call_of(&command.op, |call| {
         let Some(&[a, b, c, ..]) = call.iter().next() else { return false };
         matches!(&[a | 0x20, b | 0x20, c | 0x20], b"eva" | b"fca" | b"acl")
     })
@@ -62,8 +68,7 @@ pub fn may_run_script(command: &Command<'_>) -> bool {
 #[must_use]
 pub fn needs_sync(command: &Command<'_>) -> bool {
     match command.op {
-        Op::Call(call) => call_needs_sync(call),
-        Op::Transaction(_) => any_call(&Request::Write(*command), call_needs_sync),
+        Op::Call(_) | Op::Transaction(_) => any_call_of(&command.op, call_needs_sync),
         // The end of a lease passes a lock on.
         Op::Remove(removal) => removal.iter().any(|it| it.database == LEASES),
         Op::Membership(_) | Op::Raise { .. } => true,

@@ -1,10 +1,11 @@
 //! The view of a command for the slow log, `MONITOR` and the audit log. Passwords are always
 //! redacted.
 
-use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::command::{Command, Op};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Args, Arguments};
 
+use super::any_call_of;
 use crate::connection::CommandNumber;
 use crate::effects::LogKind;
 use crate::spec::flag::Flag;
@@ -186,19 +187,14 @@ impl<'a> Observed<'a> {
 #[inline]
 #[must_use]
 pub fn would_log_password(op: &Op<'_>) -> bool {
-    let has_password = |call: Call<'_>| {
+    any_call_of(op, |call| {
         let name = call.iter().next().unwrap_or_default();
         ["acl", "auth", "config", "hello", "migrate", "sentinel"].iter().any(|it| is(name, it)) && {
             let mut args = Args::new();
             let args = args.load(call);
             resolve(args).ok().is_none_or(|row| row.has_stray_secrets(args))
         }
-    };
-    match *op {
-        Op::Call(call) => has_password(call),
-        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(has_password),
-        _ => false,
-    }
+    })
 }
 
 /// The most arguments, and bytes per argument, that `MONITOR` shows. Redis shows all, but here one
@@ -354,6 +350,8 @@ impl SlowLog {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::command::Call;
+
     use super::*;
 
     fn observe<R>(words: &[&[u8]], run_read: impl FnOnce(Observed<'_>) -> R) -> R {

@@ -1,9 +1,10 @@
 //! The requests that `CLIENT PAUSE` delays, and those that change it.
 
-use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::command::{Command, Op};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 
+use super::{any_call, any_call_of};
 use crate::data::scripts::changes_no_keys;
 use crate::keyspace::Keyspace;
 use crate::spec::StateHandler;
@@ -19,13 +20,10 @@ const ADMINISTRATION: [&str; 4] = ["acl", "client", "config", "shard"];
 /// `no-writes`, and includes a read whose result Redis caches in the value.
 #[must_use]
 pub fn counts_as_write(request: &Request<'_>, keys: &dyn Keyspace) -> bool {
-    let writes = |call| may_write(Args::new().load(call), keys);
     match *request {
-        Request::Read(Read::Call(call)) => writes(call),
-        Request::Write(Command { op: Op::Call(call), .. }) => call.is_etcd() || writes(call),
-        Request::Read(Read::Transaction(all))
-        | Request::Write(Command { op: Op::Transaction(all), .. }) => {
-            all.calls(true).chain(all.calls(false)).any(writes)
+        Request::Write(Command { op: Op::Call(call), .. }) if call.is_etcd() => true,
+        Request::Read(_) | Request::Write(Command { op: Op::Call(_) | Op::Transaction(_), .. }) => {
+            any_call(request, |call| may_write(Args::new().load(call), keys))
         }
         Request::Write(Command { op, .. }) => !matches!(op, Op::OpenSession { .. }),
         _ => false,
@@ -60,12 +58,7 @@ fn is_administration(name: &[u8]) -> bool {
 #[inline(always)]
 #[must_use]
 pub fn changes_pause(op: &Op<'_>) -> bool {
-    let is_client = |call: Call<'_>| call.iter().next().is_some_and(|name| is(name, "CLIENT"));
-    match *op {
-        Op::Call(call) => is_client(call),
-        Op::Transaction(all) => all.calls(true).chain(all.calls(false)).any(is_client),
-        _ => false,
-    }
+    any_call_of(op, |call| call.iter().next().is_some_and(|name| is(name, "CLIENT")))
 }
 
 /// Whether a write is `CLIENT UNPAUSE`.
