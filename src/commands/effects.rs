@@ -6,6 +6,7 @@ use kvorum_protocol::notices::{Class, Notices};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Shape;
 
+use crate::GroupLimit;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
 use crate::database_limits::{DatabaseLimits, EvictionPolicy};
@@ -122,15 +123,7 @@ impl Setting {
     /// Whether it is a limit, which goes through the log if the group has several members.
     #[must_use]
     pub fn is_limit(&self) -> bool {
-        matches!(
-            self,
-            Setting::ClientOutputMax(_)
-                | Setting::ConnectionsMax(_)
-                | Setting::DatabaseLimits(_)
-                | Setting::EvictionPolicy(_)
-                | Setting::MemoryMax(_)
-                | Setting::TrackedKeysMax(_)
-        )
+        GroupLimit::NAMES.contains(&self.pair().0)
     }
 
     /// Returns the name and the value, as `CONFIG SET` takes them.

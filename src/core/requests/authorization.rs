@@ -207,7 +207,7 @@ pub(super) fn authorize_again(
         Some(_) if is_etcd => false,
         Some(item) => {
             let mut user = User::parse(item.value());
-            if is_default && user.needs_no_password() && user.etcd().needs_login() == Some(true) {
+            if is_default && user.closes_only_etcd() {
                 user = user.without_administration();
             }
             let is_authenticated = match authentication {

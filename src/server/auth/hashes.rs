@@ -12,6 +12,7 @@ use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 use sha2::{Digest as _, Sha256};
 
+use super::hexadecimal;
 use super::logins::Ticket;
 use crate::threads;
 
@@ -187,7 +188,7 @@ pub fn check_modifier(modifier: &[u8]) -> Result<(), &'static str> {
 
 /// Returns the SHA-256 in hexadecimal, the form in which Redis stores passwords.
 pub fn sha256(password: &[u8]) -> String {
-    Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
+    hexadecimal(&Sha256::digest(password).into())
 }
 
 #[cfg(test)]

@@ -243,7 +243,7 @@ pub fn changed_default(before: &User, args: Arguments<'_>) -> Option<User> {
         return None;
     }
     let (mut user, modifiers) = (before.clone(), without_nx(modifiers(args).ok()?));
-    modifiers.iter().try_for_each(|modifier| user.change(modifier)).ok()?;
+    apply(&mut user, &modifiers, NEWEST).ok()?;
     user.narrow_initial_etcd_rule(before, &modifiers);
     Some(user)
 }
@@ -260,8 +260,7 @@ pub fn administers(user: &User) -> bool {
 fn counts_as_administrator(keys: &dyn Keyspace, name: &[u8], user: &User) -> bool {
     let is_confined = Rules::of(keys.cluster_version()).is_closed_by_default
         && name == DEFAULT.as_bytes()
-        && user.needs_no_password()
-        && user.etcd().needs_login() == Some(true);
+        && user.closes_only_etcd();
     administers(user) && !is_confined
 }
 

@@ -438,6 +438,13 @@ impl User {
         self.needs_no_password
     }
 
+    /// Whether it has `etcdlogin` and `nopass`. Such a `default` user must not administer, because
+    /// an anonymous client could then create a user for the etcd port.
+    #[must_use]
+    pub fn closes_only_etcd(&self) -> bool {
+        self.needs_no_password && self.etcd.needs_login == Some(true)
+    }
+
     /// The hashes of its passwords: SHA-256 in hexadecimal, or the text form of argon2id.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = &str> {
         self.passwords.iter().map(|hash| &**hash)
