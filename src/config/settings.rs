@@ -160,10 +160,8 @@ pub struct ConsulSettings {
     pub dns_listen: Option<String>,
     /// Whether DNS answers other hosts in protected mode.
     pub dns_anonymous: bool,
-    /// The database of the keys, if `is_shared`.
-    pub database: u8,
-    /// Whether `--consul-database` is set. Otherwise the store determines the database.
-    pub is_shared: bool,
+    /// The value of `--consul-database`. Without one, the store determines the database.
+    pub shared_database: Option<u8>,
     /// The name of the datacenter, in lower case.
     pub datacenter: String,
     /// Whether sessions and critical instances end without Consul's grace periods.
@@ -194,13 +192,12 @@ impl ConsulSettings {
             }
             is_anonymous => Ok(is_anonymous),
         };
-        let shared = given(raw, "consul_database", database)?;
+        let shared_database = given(raw, "consul_database", database)?;
         Ok(ConsulSettings {
             listen: given(raw, "consul_listen", value::address)?,
             dns_anonymous: given(raw, "dns_anonymous", is_anonymous)?.unwrap_or(false),
             dns_listen,
-            database: shared.unwrap_or(0),
-            is_shared: shared.is_some(),
+            shared_database,
             datacenter: given(raw, "consul_datacenter", label)?.unwrap_or("dc1".into()),
             has_exact_timers: given(raw, "consul_exact_timers", value::boolean)?.unwrap_or(false),
             check_networks: given(raw, "consul_check_networks", str::parse)?.unwrap_or_default(),

@@ -3,9 +3,7 @@
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
-use kvorum_commands::{
-    ConsulDatabase, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
-};
+use kvorum_commands::{LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog};
 use kvorum_core::{Instant, Node, NodeConfig, Now};
 use kvorum_replica::blocking::End;
 use log::LevelFilter;
@@ -198,8 +196,7 @@ impl ServerContext {
     pub fn set_consul_database(&mut self, node: &Node, database: u8) {
         log::info!("Consul's keys are in database {database}");
         let NodeConfig { evict, database_limits, .. } = node.config();
-        let is_reserved =
-            node.store().consul_database.and_then(ConsulDatabase::reserved) == Some(database);
+        let is_reserved = node.store().reserved_database() == Some(database);
         let policy = database_limits.get(database).map(|it| it.policy);
         if policy.map_or(evict.evicts_any() && !is_reserved, |it| it.evicts_any()) {
             log::warn!(
@@ -218,8 +215,7 @@ impl ServerContext {
         if node.replicated().client_pause().is_none() {
             self.control.delayed.clear();
         }
-        self.control.settings.reserved_database =
-            node.store().consul_database.and_then(ConsulDatabase::reserved);
+        self.control.settings.reserved_database = node.store().reserved_database();
         for setting in self.take_group_limits(node) {
             share_and_apply(self, node, setting);
         }

@@ -19,7 +19,7 @@ pub fn publish(settings: &ConsulSettings, server: &mut ServerContext) {
         (has_api || settings.dns_listen.is_some()).then(|| settings.datacenter.clone());
     // The whole record has at most 1,024 bytes.
     own.check_networks = has_api.then(|| format!("{:.256}", settings.check_networks));
-    server.control.shared_consul_database = settings.is_shared.then_some(settings.database);
+    server.control.shared_consul_database = settings.shared_database;
 }
 
 pub fn service(
@@ -27,13 +27,13 @@ pub fn service(
     listener: &Listener,
     server: &ServerContext,
 ) -> Result<Consul, ServeError> {
-    let ConsulSettings { database, datacenter, check_networks, has_exact_timers, .. } =
+    let ConsulSettings { shared_database, datacenter, check_networks, has_exact_timers, .. } =
         settings.clone();
     let local = listener.local_addr().map_err(ServeError::system("read the Consul port"))?;
     log::info!("Consul API at {local}");
     let address = own_address(&server.address, local.ip());
     Ok(Consul::new(Settings {
-        database,
+        database: shared_database.unwrap_or(0),
         datacenter,
         check_networks,
         has_exact_timers,

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use kvorum_commands::keyspace::{DataLimit, Keyspace};
-use kvorum_commands::{ConsulDatabase, EvictionPolicy, MemoryNeed, has_database};
+use kvorum_commands::{EvictionPolicy, MemoryNeed, has_database};
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
 use kvorum_protocol::command::{Reason, Removed};
@@ -128,7 +128,7 @@ fn refuses_at_limit(parts: &mut Parts<'_>, entry: &Entry<'_>, need: MemoryNeed) 
         WhenFull::EvictVolatile => EvictionPolicy::Ttl,
         WhenFull::EvictAny => EvictionPolicy::Lru,
     });
-    if let Some(number) = parts.store.consul_database.and_then(ConsulDatabase::reserved) {
+    if let Some(number) = parts.store.reserved_database() {
         shared[usize::from(parts.metadata.db_index(number))] = EvictionPolicy::None;
     }
     for (number, limit) in parts.store.limits.iter() {

@@ -313,6 +313,13 @@ impl Store {
         sum
     }
 
+    /// Returns the database that is reserved for Consul's keys.
+    #[inline]
+    #[must_use]
+    pub fn reserved_database(&self) -> Option<u8> {
+        self.consul_database.and_then(ConsulDatabase::reserved)
+    }
+
     /// Returns the log time of the last applied entry, which determines the keys that have expired.
     #[inline]
     #[must_use]

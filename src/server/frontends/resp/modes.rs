@@ -1,8 +1,6 @@
 //! The behaviour of cluster ports and Sentinel ports that differs from that of the client port.
 
-use kvorum_commands::{
-    CommandNumber, ConsulDatabase, Destination, Mode, PlainCommand, reject_by_mode,
-};
+use kvorum_commands::{CommandNumber, Destination, Mode, PlainCommand, reject_by_mode};
 use kvorum_protocol::resp::{Arguments, Shape, parse_integer};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_replica::slots::{Place, place};
@@ -42,7 +40,7 @@ impl RespFrontend {
         args: Arguments<'_>,
         reply: &mut Vec<u8>,
     ) -> bool {
-        let reserved = turn.node.store().consul_database.and_then(ConsulDatabase::reserved);
+        let reserved = turn.node.store().reserved_database();
         let Some(number) = reserved else { return false };
         let is_rejected = args.len() == 2
             && args.get(0).eq_ignore_ascii_case(b"SELECT")
