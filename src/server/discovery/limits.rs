@@ -24,12 +24,9 @@ pub(super) fn agree(recorder: &mut Recorder<'_>) {
 
 fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
     let (own, logged) = (&node.config().database_limits, &node.store().target_limits);
-    let warn_at = &mut discovery.limits_warning_at;
     // A new member does not know the list of the cluster yet.
-    if own == logged || node.applied().0 == 0 || node.replicated().is_loading() {
-        *warn_at = None;
-    } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
-        *warn_at = Some(Instant::NEVER);
+    let is_overruled = own != logged && node.applied().0 > 0 && !node.replicated().is_loading();
+    if discovery.limits_warning.update(is_overruled, now.monotonic, WARNING_DELAY) {
         log::warn!(
             "this node has --database-limits {own}, but the cluster uses {logged}; a list takes \
              effect once most voters have it, and all members support cluster version 10, or 11 \

@@ -10,6 +10,7 @@ mod limits;
 pub mod member_changes;
 mod password;
 mod records;
+mod warning;
 
 use std::time::Duration;
 
@@ -68,8 +69,8 @@ pub struct Discovery {
     executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
-    /// When this node warns that its `--database-limits` are not in effect.
-    limits_warning_at: Option<Instant>,
+    /// The warning that this node's `--database-limits` are not in effect.
+    limits_warning: warning::DelayedWarning,
     /// The member and its value in the last warning about each flag that must be equal.
     other_flags: [Option<(NodeId, String)>; 4],
 }

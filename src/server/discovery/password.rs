@@ -12,6 +12,7 @@ use kvorum_protocol::{Command, Op};
 
 use super::Recorder;
 use super::records::{RECORDS, RETRY_INTERVAL, of_most_voters};
+use super::warning::DelayedWarning;
 use crate::auth::has_own_users;
 
 /// The time in which a new password normally takes effect.
@@ -21,15 +22,15 @@ const WARNING_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct PasswordState {
     next_write: Instant,
-    /// When this node warns that its password is not in effect.
-    warning_at: Option<Instant>,
+    /// The warning that this node's password is not in effect.
+    warning: DelayedWarning,
 }
 
 impl PasswordState {
     /// Whether this node has a new password, and the cluster has not had the time to store it.
     #[inline]
     pub fn is_changing(&self) -> bool {
-        self.warning_at.is_some_and(|at| at != Instant::NEVER)
+        matches!(self.warning, DelayedWarning::DueAt(_))
     }
 }
 
@@ -61,12 +62,9 @@ fn warn_if_overruled(
     stored: Option<&str>,
 ) {
     let own = discovery.own.password.as_deref();
-    let warn_at = &mut discovery.password.warning_at;
     let can_store = Rules::of(node.cluster_version()).stores_password_file && node.applied().0 > 0;
-    if own.is_none() || own == stored || !can_store {
-        *warn_at = None;
-    } else if now.monotonic >= *warn_at.get_or_insert(now.monotonic.after(WARNING_DELAY)) {
-        *warn_at = Some(Instant::NEVER);
+    let is_overruled = own.is_some() && own != stored && can_store;
+    if discovery.password.warning.update(is_overruled, now.monotonic, WARNING_DELAY) {
         log::warn!(
             "this node's password for the user `default` is not that of the cluster; a password \
              takes effect once most voters have it"
