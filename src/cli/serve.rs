@@ -71,8 +71,8 @@ fn check_password_variables(flags: &SettingFlags, config: &Config) -> Result<(),
         && is_set(PASSWORD)
         && config.password_file.is_none()
         && config.join.is_empty();
-    let mut entries = fs::read_dir(&config.data).into_iter().flatten().flatten();
-    if is_unused && entries.all(|entry| entry.file_name() == "lost+found") {
+    let entries = || fs::read_dir(&config.data).into_iter().flatten().flatten();
+    if is_unused && entries().all(|entry| entry.file_name() == "lost+found") {
         return Err(Error::Refused(format!(
             "KVORUM_USER and {PASSWORD} create no user, so this new node would have no password; \
              unset KVORUM_USER to set the password of `default`, or unset both"
