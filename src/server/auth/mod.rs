@@ -15,7 +15,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, Refusal, User};
+use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, Reason, Refusal, User};
 use kvorum_console::PublishedUsers;
 use kvorum_core::shards::FORMING;
 use kvorum_core::{Authentication, Node, Principal, UndecidedUsers};
@@ -220,6 +220,16 @@ impl Access {
     /// Returns the reason why its user may not make a request, if any.
     pub fn denial_of(&self, request: &Request<'_>) -> Option<Denial> {
         self.account.as_ref()?.user.permits_request(request).err()
+    }
+
+    /// Like [`denial_of`](Access::denial_of), for permissions in the etcd keyspace.
+    pub fn etcd_denial_of<'k>(
+        &self,
+        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
+    ) -> Option<Denial> {
+        let need = needs.into_iter().find(|need| !self.permits_etcd(*need))?;
+        let object = [b"etcd~", need.key().unwrap_or(b"*")].concat().into();
+        Some(Denial { reason: Reason::Key, object })
     }
 
     /// Whether its user has a permission in the etcd keyspace.

@@ -145,22 +145,6 @@ impl ClientState {
         Some(Refusal::Denied(denial))
     }
 
-    /// Checks that `access`, the user of one of this connection's calls, has all these permissions.
-    pub fn authorize_etcd<'k>(
-        &self,
-        turn: &mut TurnContext<'_>,
-        access: &Access,
-        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
-    ) -> bool {
-        let Some(need) = needs.into_iter().find(|need| !access.permits_etcd(*need)) else {
-            return true;
-        };
-        let object = [b"etcd~", need.key().unwrap_or(b"*")].concat().into();
-        let denial = Denial { reason: Reason::Key, object };
-        self.note_denial(turn, access.user(), &denial, Context::TopLevel);
-        false
-    }
-
     /// Checks that `access`, the user of one of this connection's calls, may make a request.
     pub fn authorize_as(
         &self,
@@ -176,8 +160,10 @@ impl ClientState {
     /// Whether the user may read snapshots, as far as the etcd keyspace in them is concerned.
     #[cold]
     pub fn may_read_snapshots(&self, turn: &mut TurnContext<'_>) -> bool {
-        !turn.node.replicated().has_etcd_data()
-            || self.authorize_etcd(turn, &self.access, [EtcdNeed::All(EtcdUse::Read)])
+        let need = turn.node.replicated().has_etcd_data().then_some(EtcdNeed::All(EtcdUse::Read));
+        let Some(denial) = self.access.etcd_denial_of(need) else { return true };
+        self.note_denial(turn, self.user(), &denial, Context::TopLevel);
+        false
     }
 
     fn note_denial(
@@ -191,7 +177,7 @@ impl ClientState {
     }
 
     /// Describes the client for `ACL LOG`, in the format of `CLIENT INFO`.
-    fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         format!("id={} addr={} user={}", self.number, self.peer, self.user())
     }
 

@@ -1,7 +1,9 @@
 //! The server and one of its clients, as a service sees them.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use kvorum_commands::acl::{Context, Denial};
 use kvorum_commands::{AuditClass, SlowCommand};
 use kvorum_core::{
     DryRunOutcome, Instant, Node, Options, Principal, ReadContext, ReadOutcome, Refusal, ReplyTo,
@@ -11,12 +13,15 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{Change, ClusterId, Command, LogIndex, NodeId, Request, SnapshotRead};
 use kvorum_replica::Origin;
 
-use super::{Access, EtcdNeed, Histogram, Login, OutputMemory, Unhashed};
+use super::{Access, Histogram, Login, OutputMemory, Unhashed};
 use crate::auth::Users;
 use crate::discovery::{self, Recorder, member_changes};
 use crate::request::{ClientState, TurnContext};
 use crate::stats::latencies::Group;
 use crate::workers::snapshots::SnapshotRequest;
+
+/// Adds an entry to `ACL LOG` or to the audit log, even if its connection has closed since.
+pub type LogEntry = Box<dyn FnOnce(&mut Host<'_>)>;
 
 /// The server, for one step of a service.
 ///
@@ -349,14 +354,18 @@ impl<'a> Client<'a> {
         self.state.authorize_as(&mut host.turn, access, request)
     }
 
-    /// Like [`authorize`](Client::authorize), for the etcd keyspace.
-    pub fn authorize_etcd<'k>(
-        &self,
-        host: &mut Host<'_>,
-        access: &Access,
-        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
-    ) -> bool {
-        self.state.authorize_etcd(&mut host.turn, access, needs)
+    /// Returns the entry of `ACL LOG` for a denial.
+    pub fn denial_entry(&self, user: &str, denial: Denial) -> LogEntry {
+        let (user, client) = (user.to_owned(), self.state.describe());
+        Box::new(move |Host { turn, .. }| {
+            turn.server.users.denials.note(
+                &denial,
+                Context::TopLevel,
+                &user,
+                &client,
+                turn.now.wall_ms,
+            );
+        })
     }
 
     /// Reports the execution time of a read to `SLOWLOG`, under these words. The core times writes.
@@ -378,8 +387,34 @@ impl<'a> Client<'a> {
         names: &[&[u8]],
         outcome: &str,
     ) {
-        let TurnContext { now, server, .. } = &mut host.turn;
-        let is_user = |name: &[u8]| server.users.has(name);
-        server.observers.note_call(now, (user, self.state.peer), &is_user, call, names, outcome);
+        audit(host, (user, self.state.peer), call, names, outcome);
     }
+
+    /// Returns the entry that [`audit`](Client::audit) would add.
+    pub fn audit_entry(
+        &self,
+        user: &str,
+        call: (&'static str, &'static str, AuditClass),
+        names: &[&[u8]],
+        outcome: &str,
+    ) -> LogEntry {
+        let (user, peer, outcome) = (user.to_owned(), self.state.peer, outcome.to_owned());
+        let names = Vec::from_iter(names.iter().map(|name| name.to_vec()));
+        Box::new(move |host| {
+            let names = Vec::from_iter(names.iter().map(Vec::as_slice));
+            audit(host, (&user, peer), call, &names, &outcome);
+        })
+    }
+}
+
+fn audit(
+    host: &mut Host<'_>,
+    origin: (&str, SocketAddr),
+    call: (&'static str, &'static str, AuditClass),
+    names: &[&[u8]],
+    outcome: &str,
+) {
+    let TurnContext { now, server, .. } = &mut host.turn;
+    let is_user = |name: &[u8]| server.users.has(name);
+    server.observers.note_call(now, origin, &is_user, call, names, outcome);
 }

@@ -26,7 +26,7 @@ pub use crate::stats::observers::{ACCEPTED, DONE};
 pub use crate::stats::process::ProcessUse;
 pub use crate::stats::prometheus::{Kind, Samples};
 pub use crate::threads::spawn as spawn_thread;
-pub use host::{Client, Endpoint, Host};
+pub use host::{Client, Endpoint, Host, LogEntry};
 pub use kvorum_config::is_wildcard;
 
 /// The state of all connections of one port. Its methods run in the reactor, and must not block.

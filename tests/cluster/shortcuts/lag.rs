@@ -1,5 +1,7 @@
 //! A request that follows a reply sees its effect, although its node has not applied it yet.
 
+use tempfile::TempDir;
+
 use super::PATIENT;
 use crate::support::client::{Raw, Text};
 use crate::support::cluster::{Cluster, Place};
@@ -15,20 +17,28 @@ struct Nodes {
     relays: Vec<Relay>,
     /// The etcd, Consul and Memcached ports of each node.
     ports: [[String; 3]; 3],
+    /// Has the audit log of each node, named like its etcd port.
+    audits: TempDir,
 }
 
 impl Nodes {
     fn start(flags: &[&str]) -> Nodes {
+        Nodes::start_only_with(&[PATIENT, flags].concat())
+    }
+
+    fn start_only_with(flags: &[&str]) -> Nodes {
         let ports = [(); 3].map(|()| [(); 3].map(|()| free_address()));
+        let audits = tempfile::tempdir().unwrap();
         let places = ports.iter().map(|ports| {
             let flags = ["etcd", "consul", "memcached"].iter().zip(ports);
-            let arguments = flags.map(|(name, port)| format!("--{name}-listen={port}")).collect();
-            Place { arguments, ..Place::free() }
+            let listeners = flags.map(|(name, port)| format!("--{name}-listen={port}"));
+            let audit = format!("--audit-log-file={}", audits.path().join(&ports[0]).display());
+            Place { arguments: listeners.chain([audit]).collect(), ..Place::free() }
         });
-        let mut cluster = Cluster::prepare_at(places.collect(), 3, &[PATIENT, flags].concat());
+        let mut cluster = Cluster::prepare_at(places.collect(), 3, flags);
         let relays = cluster.relay_peers();
         (1..=3).for_each(|id| cluster.start_node(id));
-        Nodes { cluster, relays, ports }
+        Nodes { cluster, relays, ports, audits }
     }
 
     fn connect(&self, id: usize) -> Resp {
@@ -55,6 +65,14 @@ impl Nodes {
             reply.join().unwrap()
         })
     }
+}
+
+/// Begins an etcd call.
+fn post(address: &str, path: &str, body: &str) -> Raw {
+    let mut raw = Raw::connect(address);
+    let head = format!("POST {path} HTTP/1.1\r\nContent-Length: {}", body.len());
+    raw.send(format!("{head}\r\nConnection: close\r\n\r\n{body}").as_bytes());
+    raw
 }
 
 mod long {
@@ -126,5 +144,87 @@ mod long {
         assert_eq!(ask(&mut admin, "CONFIG SET script-steps-max 7000000"), "+OK");
         let setting = nodes.while_lagging(follower, || resp(&["CONFIG GET script-steps-max"]));
         assert!(setting.ends_with(" 7000000 "), "{setting}");
+    }
+
+    #[test]
+    fn the_etcd_streams_of_a_lagging_member_have_the_new_permissions() {
+        let nodes = Nodes::start(&[]);
+        let follower = nodes.cluster.followers()[0];
+        let etcd = &nodes.ports[follower - 1][0];
+        let mut admin = nodes.connect(nodes.cluster.leader());
+        ask(&mut admin, "ACL SETUSER admin on nopass ~* &* +@all etcd~*");
+        assert_eq!(ask(&mut admin, "AUTH admin none"), "+OK");
+        let mut after_grant = |[before, grant]: [&str; 2], path: &str, requests: &[&str]| {
+            assert_eq!(ask(&mut admin, &format!("ACL SETUSER default {before}")), "+OK");
+            nodes.cluster.wait_until_applied(&[follower]);
+            nodes.relays[follower - 1].cut();
+            assert_eq!(ask(&mut admin, &format!("ACL SETUSER default {grant}")), "+OK");
+            nodes.while_lagging(follower, || {
+                let mut raw = post(etcd, path, &requests.concat());
+                let lines = std::iter::from_fn(|| raw.line_bytes());
+                let responses = lines.filter(|line| line.starts_with(b"{")).take(requests.len());
+                Vec::from_iter(responses.map(|it| String::from_utf8(it).unwrap())).join("|")
+            })
+        };
+        // The keys are `k`, `a` and `z`. Clients match the responses by their order.
+        let requests = [
+            r#"{"create_request":{"key":"aw==","watch_id":1}}"#,
+            r#"{"create_request":{"key":"YQ==","watch_id":2}}"#,
+            r#"{"create_request":{"key":"eg==","watch_id":3}}"#,
+        ];
+        let new_key = ["resetetcd etcd%R~a", "etcd~k"];
+        let responses = after_grant(new_key, "/v3/watch", &requests);
+        let expected = [r#""watch_id":"1""#, r#""watch_id":"2""#, "permission denied"];
+        let each = Vec::from_iter(responses.split('|'));
+        assert!(each.len() == 3, "{responses}");
+        assert!(each.iter().zip(expected).all(|(it, part)| it.contains(part)), "{responses}");
+        let renewal = after_grant(new_key, "/v3/lease/keepalive", &[r#"{"ID":7}"#]);
+        assert!(renewal.contains(r#""ID":"7""#), "{renewal}");
+        let denials = ask(&mut nodes.connect(follower), "ACL LOG");
+        assert!(denials.starts_with("*1 ") && denials.contains("count :1 "), "{denials}");
+        let reopening = ["etcdlogin", "etcdnologin"];
+        let anonymous = after_grant(reopening, "/v3/watch", &requests[..1]);
+        assert!(anonymous.contains(expected[0]), "{anonymous}");
+        let anonymous = after_grant(reopening, "/v3/lease/keepalive", &[r#"{"ID":7}"#]);
+        assert!(anonymous.contains(r#""ID":"7""#), "{anonymous}");
+    }
+
+    #[test]
+    fn a_denied_etcd_call_is_logged_once_although_its_client_leaves_before_the_barrier() {
+        let nodes = Nodes::start(&[]);
+        let follower = nodes.cluster.followers()[0];
+        let etcd = &nodes.ports[follower - 1][0];
+        let mut client = nodes.connect(follower);
+        assert_eq!(ask(&mut client, "ACL SETUSER default resetetcd etcd~a"), "+OK");
+        let put = r#"{"key":"aw=="}"#;
+        let audited = || {
+            let audit = std::fs::read_to_string(nodes.audits.path().join(etcd)).unwrap();
+            audit.matches("DENIED").count()
+        };
+        assert!(post(etcd, "/v3/kv/put", put).line().unwrap().starts_with("HTTP/1.1 403"));
+        nodes.relays[follower - 1].cut();
+        drop(post(etcd, "/v3/kv/put", put));
+        drop(post(etcd, "/v3/watch", r#"{"create_request":{"key":"aw=="}}"#));
+        until("the three denials are audited", || (audited() >= 3).then_some(()));
+        nodes.relays[follower - 1].heal();
+        assert_eq!(ask(&mut client, "SET after 1"), "+OK");
+        let denials = ask(&mut client, "ACL LOG");
+        assert!(denials.starts_with("*1 ") && denials.contains("count :3 "), "{denials}");
+        assert_eq!(audited(), 3);
+    }
+
+    #[test]
+    fn a_failed_barrier_makes_the_client_of_a_watch_retry() {
+        let nodes =
+            Nodes::start_only_with(&["--quorum-timeout-ms=2000", "--election-timeout-ms=3000"]);
+        let leader = nodes.cluster.leader();
+        let mut client = nodes.connect(leader);
+        assert_eq!(ask(&mut client, "ACL SETUSER default resetetcd etcd~a"), "+OK");
+        assert_eq!(ask(&mut client, "CLIENT PAUSE 600000 ALL"), "+OK");
+        let request = r#"{"create_request":{"key":"aw=="}}"#;
+        let mut watch = post(&nodes.ports[leader - 1][0], "/v3/watch", request);
+        assert_eq!(watch.line().unwrap().trim_end(), "HTTP/1.1 503 Service Unavailable");
+        let rest = String::from_utf8(watch.rest()).unwrap();
+        assert!(rest.contains("request timed out"), "{rest}");
     }
 }

@@ -20,7 +20,7 @@
 use std::rc::Rc;
 
 use kvorum_commands::AuditClass;
-use kvorum_commands::acl::EtcdUse;
+use kvorum_commands::acl::{Denial, EtcdUse};
 use kvorum_etcd::Error;
 use kvorum_protocol::{ErrorCode, Request};
 
@@ -172,12 +172,34 @@ impl Context<'_, '_> {
         &mut self,
         needs: impl IntoIterator<Item = EtcdNeed<'k>>,
     ) -> Result<(), Status> {
-        let access = self.caller.access()?;
-        let is_permitted = match self.defers_denial {
-            true => needs.into_iter().all(|need| access.permits_etcd(need)),
-            false => self.client.authorize_etcd(self.host, access, needs),
-        };
-        if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
+        self.caller.access()?.etcd_denial_of(needs).map_or(Ok(()), |denial| self.deny(denial))
+    }
+
+    fn deny(&mut self, denial: Denial) -> Result<(), Status> {
+        let entry = self.client.denial_entry(self.caller.access()?.user(), denial);
+        match self.defers_denial {
+            true => self.unlogged.push(entry),
+            false => entry(self.host),
+        }
+        Err(Error::PermissionDenied.into())
+    }
+
+    /// Runs `attempt`, and returns `None` if it must be repeated after a barrier. A denial is final
+    /// only then, because another member may have answered a grant that this node has not applied.
+    pub fn try_before_barrier<T>(
+        &mut self,
+        attempt: impl FnOnce(&mut Self) -> Result<T, Status>,
+    ) -> Option<Result<T, Status>> {
+        let may_lag = self.host.node().may_lag();
+        self.defers_denial = may_lag;
+        let result = attempt(self);
+        self.defers_denial = false;
+        let needs_grant = |it: &Status| it.is_denied() || *it == Error::UserEmpty.into();
+        if may_lag && result.as_ref().is_err_and(needs_grant) {
+            return None;
+        }
+        self.unlogged.drain(..).for_each(|add| add(self.host));
+        Some(result)
     }
 
     /// Repeats a [check](Context::check) after a wait, if the users have changed.
@@ -196,12 +218,7 @@ impl Context<'_, '_> {
 
     /// Checks that the caller may make a request of kvorum's own protocol.
     pub fn check_request(&mut self, request: &Request<'_>) -> Result<(), Status> {
-        let access = self.caller.access()?;
-        let is_permitted = match self.defers_denial {
-            true => access.denial_of(request).is_none(),
-            false => self.client.authorize(self.host, access, request),
-        };
-        if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
+        self.caller.access()?.denial_of(request).map_or(Ok(()), |denial| self.deny(denial))
     }
 
     /// Checks that the caller may change users and members.
@@ -221,8 +238,7 @@ impl Context<'_, '_> {
         needs: &[EtcdNeed<'_>],
         result: Result<(), Status>,
     ) -> Result<(), Status> {
-        let is_repeated = self.defers_denial && result.as_ref().is_err_and(Status::is_denied);
-        if self.host.has_audit_log() && !is_repeated {
+        if self.host.has_audit_log() {
             let outcome = match result {
                 Ok(()) => ACCEPTED,
                 Err(_) if self.caller.access().is_ok() => ErrorCode::Denied.word(),
@@ -242,6 +258,10 @@ impl Context<'_, '_> {
         let Some(method) = self.method else { return };
         let class = if only_reads { AuditClass::Read } else { method.class() };
         let user = self.caller.access().map_or("", Access::user);
-        self.client.audit(self.host, user, ("etcd", method.name(), class), names, outcome);
+        let call = ("etcd", method.name(), class);
+        match self.defers_denial && outcome != ACCEPTED {
+            true => self.unlogged.push(self.client.audit_entry(user, call, names, outcome)),
+            false => self.client.audit(self.host, user, call, names, outcome),
+        }
     }
 }

@@ -191,6 +191,7 @@ impl Service for Etcd {
 
     fn advance(&mut self, host: &mut Host<'_>) {
         let now = host.now();
+        self.shared.unlogged.drain(..).for_each(|add| add(host));
         self.shared.queue.submit(host);
         self.deliver();
         self.follow_leader(host.node());
@@ -214,7 +215,7 @@ impl Service for Etcd {
     }
 
     fn deadline(&self) -> Instant {
-        if self.has_work || !self.woken.is_empty() {
+        if self.has_work || !self.woken.is_empty() || !self.shared.unlogged.is_empty() {
             return Instant::default();
         }
         let timer = self.timer.max(self.scanned_at.after(TIMER_RESOLUTION));

@@ -19,7 +19,7 @@ use super::queue::Reply;
 use super::status::Status;
 use super::task::{CallId, Context, Shared, Step, Task};
 use super::wire::{Buffers, Channel, Head, Route, Stream, Wire};
-use crate::service::{Client, Host, Pause, Served, monotonic};
+use crate::service::{Client, Host, LogEntry, Pause, Served, monotonic};
 
 struct Call {
     /// `None` for a health check.
@@ -29,6 +29,8 @@ struct Call {
     task: Box<dyn Task>,
     /// The reply of the core that the task has not taken yet.
     reply: Option<Reply>,
+    /// See [`Context::unlogged`].
+    unlogged: Vec<LogEntry>,
     /// The metadata `hasleader`.
     requires_leader: bool,
     /// Whether the task has advanced.
@@ -54,6 +56,7 @@ impl Call {
     /// Releases the shared state of a call that has failed or is canceled.
     fn abandon(&mut self, shared: &mut Shared) {
         self.task.abandon(shared);
+        shared.unlogged.append(&mut self.unlogged);
         self.reply.take().into_iter().for_each(|reply| shared.queue.discard(reply));
     }
 }
@@ -180,6 +183,7 @@ impl Session {
             caller: Caller::new(head.token),
             task,
             reply: None,
+            unlogged: Vec::new(),
             requires_leader: head.requires_leader,
             has_begun: false,
             opened_at: now,
@@ -358,6 +362,7 @@ impl Session {
             is_read: &mut call.is_read,
             has_new_permissions,
             defers_denial: false,
+            unlogged: &mut call.unlogged,
             is_backlogged: !self.backlog.is_empty(),
             may_log_in: self.logins.front().is_none_or(|first| *first == number),
             timer: Instant::NEVER,

@@ -19,7 +19,7 @@ use super::queue::{Queue, Reply};
 use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
 use super::wire::{Channel, Encoding, Message};
-use crate::service::{Access, Client, Host};
+use crate::service::{Access, Client, Host, LogEntry};
 
 /// The interval at which a call checks a condition that wakes no call.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,6 +44,8 @@ pub struct Shared {
     pub retained_from: i64,
     /// The revisions of the long reads.
     pub reads: Vec<Weak<i64>>,
+    /// The deferred denials of the calls that have ended before they were repeated.
+    pub unlogged: Vec<LogEntry>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
     /// Whether the node has had no leader for several election timeouts.
@@ -105,8 +107,10 @@ pub struct Context<'a, 't> {
     pub is_read: &'a mut bool,
     /// Whether the users have changed since the call last advanced.
     pub has_new_permissions: bool,
-    /// Whether a denied call is repeated, so that this attempt is neither logged nor audited.
+    /// Whether a denied attempt is repeated, so that its log entries go to `unlogged`.
     pub defers_denial: bool,
+    /// The log entries of a denied attempt. The task clears them when it repeats the attempt.
+    pub unlogged: &'a mut Vec<LogEntry>,
     /// Whether an earlier call of the connection waits for capacity in the core.
     pub is_backlogged: bool,
     /// Whether no other call of the connection waits for a password check.

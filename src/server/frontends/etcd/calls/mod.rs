@@ -70,7 +70,7 @@ fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
     if context.caller.has_unknown_user() && !method.is_public() {
         return context.after_barrier(task(move |context| open(context, method)));
     }
-    open(context, method)
+    with_fresh_users(context, move |context| open(context, method))
 }
 
 fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
@@ -102,25 +102,22 @@ fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
             }
         };
         context.channel.hold(request.len());
-        execute_with_fresh_users(context, method, request)
+        with_fresh_users(context, move |context| execute(context, method, request.clone()))
     })))
 }
 
-/// Executes a request. A denial is final only after a barrier, because another member may have
-/// answered a grant that this node has not applied.
-fn execute_with_fresh_users(
+/// Runs a step of a call, and repeats it after a barrier if it is denied.
+fn with_fresh_users(
     context: &mut Context<'_, '_>,
-    method: Method,
-    request: Bytes,
+    step: impl Fn(&mut Context<'_, '_>) -> Advanced + 'static,
 ) -> Advanced {
-    context.defers_denial = context.host.node().may_lag();
-    let advanced = execute(context, method, request.clone());
-    let is_denied = advanced.as_ref().is_err_and(Status::is_denied);
-    if std::mem::take(&mut context.defers_denial) && is_denied {
-        return context
-            .after_barrier(task(move |context| execute(context, method, request.clone())));
+    if let Some(advanced) = context.try_before_barrier(&step) {
+        return advanced;
     }
-    advanced
+    context.after_barrier(task(move |context| {
+        context.unlogged.clear();
+        step(context)
+    }))
 }
 
 fn execute(context: &mut Context<'_, '_>, method: Method, request: Bytes) -> Advanced {

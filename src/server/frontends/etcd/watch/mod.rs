@@ -14,6 +14,7 @@ use std::collections::hash_map::Entry;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use foldhash::HashMap;
 use kvorum_commands::acl::EtcdUse;
 use kvorum_etcd::messages::{
@@ -79,6 +80,9 @@ pub struct WatchStream {
     inbox: Rc<Inbox>,
     /// No lower id is assigned again.
     next_id: i64,
+    /// A denied request that is repeated after a barrier. Later requests wait for it, because
+    /// clients match the responses by their order.
+    deferred: Option<WatchCreateRequest>,
     long: Option<LongRevision>,
     /// The revision at the oldest unanswered progress request.
     progress_requested: Option<i64>,
@@ -112,6 +116,7 @@ impl WatchStream {
             watches: HashMap::default(),
             inbox: Inbox::new(call),
             next_id: 0,
+            deferred: None,
             long: None,
             progress_requested: None,
             quiet: Vec::new(),
@@ -129,10 +134,20 @@ impl WatchStream {
                 self.continue_long(context, long)?;
                 return Ok(Step::Yield);
             }
-            let request: Option<WatchRequest> = context.receive()?;
+            if let Some(request) = self.deferred.take_if(|_| context.reply.is_some()) {
+                // Clients resume their watches only after this error.
+                context.take_reply().map_err(|_| Error::Timeout)?;
+                context.unlogged.clear();
+                context.channel.hold(0);
+                let added = self.add(context, &request);
+                self.answer_create(context, &request, added);
+                continue;
+            }
+            let request: Option<WatchRequest> =
+                if self.deferred.is_some() { None } else { context.receive()? };
             let is_idle = request.is_none() && self.inbox.is_empty() && self.quiet.is_empty();
             match request.and_then(|request| request.request) {
-                Some(WatchAction::Create(request)) => self.create(context, &request),
+                Some(WatchAction::Create(request)) => self.create(context, request),
                 Some(WatchAction::Cancel(request)) => self.cancel(context, request.watch_id, None),
                 Some(WatchAction::Progress(_)) => {
                     self.progress_requested.get_or_insert(view(context.host).revision());
@@ -156,11 +171,33 @@ impl WatchStream {
         Ok(Step::Yield)
     }
 
-    fn create(&mut self, context: &mut Context<'_, '_>, request: &WatchCreateRequest) {
-        let current = view(context.host).revision();
-        let start = if request.start_revision > 0 { request.start_revision } else { current + 1 };
+    fn create(&mut self, context: &mut Context<'_, '_>, request: WatchCreateRequest) {
+        if let Some(added) = context.try_before_barrier(|context| self.add(context, &request)) {
+            self.answer_create(context, &request, added);
+        } else {
+            self.defer(context, request);
+        }
+    }
+
+    fn defer(&mut self, context: &mut Context<'_, '_>, request: WatchCreateRequest) {
+        // A slice would keep the whole message, which may be much longer.
+        let [key, range_end] =
+            [&request.key, &request.range_end].map(|it| Bytes::copy_from_slice(it));
+        // The log entries have two more copies of the key.
+        context.channel.hold(3 * key.len() + range_end.len() + size_of_val(&*request.filters));
+        context.shared.queue.barrier(context.id);
+        self.deferred = Some(WatchCreateRequest { key, range_end, ..request });
+    }
+
+    fn answer_create(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        request: &WatchCreateRequest,
+        added: Result<i64, Status>,
+    ) {
+        let (current, start) = (view(context.host).revision(), start_of(request, context));
         let mut response = WatchResponse { created: true, ..WatchResponse::default() };
-        match self.add(context, request, start) {
+        match added {
             Ok(id) => response.watch_id = id,
             Err(status) => {
                 response.watch_id = NO_WATCH;
@@ -184,7 +221,6 @@ impl WatchStream {
         &mut self,
         context: &mut Context<'_, '_>,
         request: &WatchCreateRequest,
-        start: i64,
     ) -> Result<i64, Status> {
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
         context.authorize(&[EtcdNeed::Range(EtcdUse::Read, key, &request.range_end)])?;
@@ -207,6 +243,7 @@ impl WatchStream {
             return refuse("mvcc: duplicate watch ID provided on the WatchStream");
         };
         let passes = |filter: FilterType| !request.filters.contains(&filter.into());
+        let start = start_of(request, context);
         entry.insert(Watch {
             watcher: context.shared.watches.add(watcher, start, view(context.host))?,
             puts: passes(FilterType::NoPut),
@@ -391,6 +428,14 @@ impl WatchStream {
         if watcher.is_some_and(|watcher| !watcher.is_behind() && watcher.next() <= revision + 1) {
             send(context, revision, WatchResponse { watch_id: id, ..WatchResponse::default() });
         }
+    }
+}
+
+/// Returns the first revision of a new watch.
+fn start_of(request: &WatchCreateRequest, context: &Context<'_, '_>) -> i64 {
+    match request.start_revision {
+        ..=0 => view(context.host).revision() + 1,
+        revision => revision,
     }
 }
 
