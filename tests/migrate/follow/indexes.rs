@@ -177,9 +177,12 @@ fn an_import_follows_the_indexes_of_redis_stack() {
     import(" --skip-unsupported").expect(0, "skipped: search index \"chinese\"");
     assert_eq!(run(target, SEARCH), "*1 :1");
 
+    redis.run("FT.DROPINDEX chinese; FT.CREATE brief TEMPORARY 3600 SCHEMA t TEXT");
+    import("").expect(1, "TEMPORARY");
+
     // These commands fall between the snapshot and `FT.INFO`.
     redis.run(
-        "FT.DROPINDEX chinese; FT.CREATE german FILTER @n>1 LANGUAGE german SCHEMA t TEXT; \
+        "FT.DROPINDEX brief; FT.CREATE german FILTER @n>1 LANGUAGE german SCHEMA t TEXT; \
          FT.ALIASADD moved j; CONFIG SET rdb-key-save-delay 500000",
     );
     let mut importer = Importer::start(target, &format!("{} --replace", redis.url));

@@ -142,3 +142,21 @@ fn the_aliases_that_redis_lists_are_scanned() {
     assert!(!imported.expect(0, "").stderr.contains("aliases"), "{imported:?}");
     assert_eq!(run(server.address(), "FT.SEARCH alias *"), "*1 :0");
 }
+
+#[test]
+fn a_temporary_index_needs_a_flag() {
+    const INFO: &str = "index_name notes index_options [ ] index_definition [ key_type HASH ] \
+        attributes [ [ identifier n attribute n type NUMERIC ] ] cursor_stats [ global_idle 0 ]";
+    let (redis, server) = (Source::start(""), Server::start(&[]));
+    for (collector, code) in [("", 1), ("gc_stats [ bytes_collected 0 ]", 0)] {
+        let url = impostor::start(&redis, move |_, words| match words[0] {
+            "FT._LIST" => Some(reply("notes")),
+            "FT.INFO" => Some(reply(&format!("{INFO} {collector}"))),
+            _ => None,
+        });
+        let import = |flags| cli(server.address(), &format!("import --scan --from {url}{flags}"));
+        assert_eq!(import("").expect(code, "").stderr.contains("TEMPORARY"), code == 1);
+        import(" --skip-unsupported").expect(0, "");
+        assert_eq!(run(server.address(), "FT.DROPINDEX notes"), "+OK");
+    }
+}

@@ -37,6 +37,13 @@ pub(super) fn schema_of(info: &Value) -> Option<Words> {
     Some(all)
 }
 
+/// Returns whether the statistics of an index show no garbage collector. Redis does not report
+/// `TEMPORARY`, but starts none for such an index.
+pub(super) fn is_temporary(info: &Value) -> bool {
+    let has = |name| field(info, name).is_some_and(|it| !elements(it).is_empty());
+    has("cursor_stats") && !has("gc_stats")
+}
+
 /// Returns the options that select the documents and give their scores.
 pub(super) fn definition_of(info: &Value) -> Option<Words> {
     let mut all = Vec::new();

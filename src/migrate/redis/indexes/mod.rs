@@ -28,8 +28,6 @@ pub(super) const DENIED: &str =
     "the search indexes of kvorum cannot be read without +ft._definitions";
 pub(super) const UNREADABLE: &str =
     "the search indexes of Redis cannot be read without +ft._list +ft.info and ~*";
-const HIDDEN_OPTIONS: &str =
-    "Redis does not report TEMPORARY, so a copied search index is permanent";
 const HIDDEN_ALIASES: &str = "Redis cannot list the aliases of its search indexes before release \
     8.10, or without +ft.aliaslist; if it has any, add them with FT.ALIASADD";
 pub(super) const ONLY_DATABASE_0: &str = "kvorum has search indexes only in database 0";
@@ -171,7 +169,9 @@ impl Indexes {
             let synonyms = node.call(&[&b"FT.SYNDUMP"[..], name])?;
             // The plan of a query has the phonetic code of each word, after a `<`.
             let plan = node.call(&[&b"FT.EXPLAIN"[..], name, b"john"])?;
+            let is_temporary = info::is_temporary(&node.call(&[&b"FT.INFO"[..], name])?);
             let lost = [
+                (is_temporary, "TEMPORARY (unless Redis runs with NOGC)"),
                 (!elements(&synonyms).is_empty(), "synonyms"),
                 (plan.as_bytes().is_some_and(|it| it.contains(&b'<')), "PHONETIC"),
             ];
@@ -191,7 +191,6 @@ impl Indexes {
                 ));
             }
         }
-        notify(HIDDEN_OPTIONS);
         if self.may_lack_aliases && !had_all_candidates {
             notify(HIDDEN_ALIASES);
         }
