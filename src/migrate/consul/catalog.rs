@@ -58,6 +58,7 @@ impl Catalog {
             if serf.as_ref().is_some_and(|it| it.status() == Status::Critical) {
                 let name = Name(node.name.as_bytes());
                 notify(&format!("skipped: node {name} with its services: its agent has failed"));
+                summary.failed_nodes += 1;
                 continue;
             }
             node.is_agent = serf.is_some();
@@ -69,6 +70,7 @@ impl Catalog {
                 notify(&format!(
                     "skipped: check {check} of the whole node {node}; register it there again"
                 ));
+                summary.node_checks += 1;
             }
             for check in &mut checks {
                 if node.is_agent && check.is_frozen() {
