@@ -1,5 +1,7 @@
 //! The groups of a store, for commands that work on all of its keys.
 
+use std::collections::BTreeSet;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -196,4 +198,21 @@ pub fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
         Err(error) if *error.cause() == Cause::Denied => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Returns the databases that the members' ports serve, for the protocol `memcached` or `consul`.
+///
+/// # Errors
+/// No server answered.
+pub fn served_databases(client: &Client, protocol: &str) -> Result<BTreeSet<u8>, Error> {
+    let served = |server| server_info(client, server, &format!("{protocol}_database:"));
+    let members = client.members()?.members;
+    Ok(members.members().iter().filter_map(|it| served(&it.client)).collect())
+}
+
+/// Returns a field of `INFO server`, unless the member is unreachable or denies the command.
+pub fn server_info<T: FromStr>(client: &Client, server: &str, prefix: &str) -> Option<T> {
+    let info = client.ask_server(server, &["INFO", "server"]).ok()?;
+    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }

@@ -1,13 +1,10 @@
 //! Checks that a target can serve the clients of Memcached or Consul, and finds their database.
 
-use std::collections::BTreeSet;
-use std::str::FromStr;
-
 use kvorum_client::Client;
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 
 use crate::Notify;
-use crate::groups::Groups;
+use crate::groups::{Groups, served_databases};
 use crate::redis::Error;
 use crate::target::Target;
 use kvorum_formats::Bytes;
@@ -64,10 +61,7 @@ impl Port {
         notify: Notify<'_>,
     ) -> Result<u8, Error> {
         let (name, setting) = (self.name, self.name.to_lowercase());
-        let served = |server| server_info(client, server, &format!("{setting}_database:"));
-        let members = client.members()?.members;
-        let all: BTreeSet<u8> =
-            members.members().iter().filter_map(|it| served(&it.client)).collect();
+        let all = served_databases(client, &setting)?;
         match (chosen, all.first()) {
             (Some(database), _) if all.is_empty() || all.contains(&database) => Ok(database),
             (None, Some(&database)) if all.len() == 1 => Ok(database),
@@ -110,11 +104,4 @@ pub(crate) fn check_memory(
         }
     }
     Ok(())
-}
-
-/// Returns a field of `INFO server`, unless the member is unreachable or denies the command.
-pub(crate) fn server_info<T: FromStr>(client: &Client, server: &str, prefix: &str) -> Option<T> {
-    let info = client.ask_server(server, &["INFO", "server"]).ok()?;
-    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
-    lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }

@@ -5,7 +5,7 @@ use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
 use crate::support::process::succeeds;
 use crate::support::resp::{Resp, ask};
-use crate::support::server::kvorum;
+use crate::support::server::{Server, kvorum};
 use crate::support::until;
 use crate::tools::{redis, run};
 
@@ -134,4 +134,87 @@ fn the_database_of_the_flag_stays_shared_without_the_flag() {
         assert_eq!(value(&api, "vault"), "sealed");
         assert_eq!(ask(&mut Resp::connect(cluster.address(1)), "SELECT 14"), "+OK");
     }
+}
+
+/// Copies a store that has Consul's key `vault` and Redis's key `k`. Returns the command lines that
+/// load the copies.
+fn copies(directory: &tempfile::TempDir, flags: &[&str]) -> [String; 3] {
+    let ((source, api), at) = (node(flags), directory.path().display());
+    assert_eq!(api.put("kv/vault", "sealed"), true);
+    redis(&source, "SET k v");
+    run(&source, &format!("export {at}/lines"), 0, &[]);
+    run(&source, &format!("backup {at}/backup"), 0, &[]);
+    run(&source, &format!("export --from {at}/backup {at}/converted"), 0, &[]);
+    [format!("import {at}/lines"), format!("import {at}/converted"), format!("recover {at}/backup")]
+}
+
+#[test]
+fn an_import_before_the_port_opens_keeps_the_exported_database() {
+    for (flags, select, reply) in
+        [(&[][..], "SELECT 14", "reserved"), (&["--consul-database=3"], "SELECT 3", "+OK")]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        for line in copies(&directory, flags) {
+            let (mut cluster, api) = (Cluster::start(1), Api::at(&free_address()));
+            for _ in 0..2 {
+                succeeds(kvorum().args(line.split(' ')).args(["--servers", &cluster.servers()]));
+            }
+            cluster.terminate(1);
+            cluster.start_node_with(1, &["--consul-listen", &api.address]);
+            assert_eq!(value(&api, "vault"), "sealed");
+            assert!(ask(&mut Resp::connect(cluster.address(1)), select).contains(reply));
+        }
+    }
+}
+
+#[test]
+fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
+    let directory = tempfile::tempdir().unwrap();
+    let [import, _, recover] = copies(&directory, &[]);
+    let remedy = "--consul-database 14";
+    let (other, api) = node(&["--consul-database=3"]);
+    assert_eq!(api.get("kv/vault").status, 404);
+    for line in [&format!("{import} --dry-run"), &import, &recover] {
+        run(&other, line, 1, &["serves database 3", remedy]);
+    }
+    for (flag, setup, cause) in [
+        ("--fsync=never", "CONFIG RECORD consul-database 13", "another database"),
+        ("--fsync=never", "SELECT 14|SET own 1", "other keys"),
+        ("--fsync=never", "ACL SETUSER default -config", "config"),
+    ] {
+        let target = Server::start(&[flag]);
+        redis(&target, setup);
+        run(&target, &import, 1, &[cause, remedy]);
+        run(&target, &format!("{import} --skip-unsupported"), 0, &[cause, "imported 1 pair"]);
+    }
+}
+
+#[test]
+fn the_redis_keys_of_an_export_stay_out_of_the_reserved_database() {
+    let (source, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let at = directory.path().display();
+    redis(&source, "SELECT 14|SET vault v");
+    for line in ["export {}/lines", "export --keys-only {}/keys", "export --format rdb {}/rdb"] {
+        run(&source, &line.replace("{}", &at.to_string()), 0, &[]);
+    }
+    let (target, api) = node(&[]);
+    assert_eq!(api.put("kv/vault", "sealed"), true);
+    run(&target, &format!("import {at}/lines"), 1, &["reserves database 14"]);
+    run(&target, &format!("import --skip-unsupported {at}/lines"), 0, &["imported 0 pairs"]);
+
+    let aof = "*2\r\n$6\r\nSELECT\r\n$2\r\n14\r\n*2\r\n$3\r\nDEL\r\n$5\r\nvault\r\n";
+    std::fs::write(directory.path().join("aof"), aof).unwrap();
+    redis(&target, "ACL SETUSER default -info");
+    let running = format!("--scan --from redis://{}", source.address());
+    for input in [format!("{at}/lines"), format!("{at}/rdb"), format!("{at}/aof"), running] {
+        run(&target, &format!("import --skip-unsupported {input}"), 1, &["grant +info"]);
+    }
+    assert_eq!(value(&api, "vault"), "sealed");
+
+    // A file that does not name Consul's database may be meant for it.
+    run(&target, &format!("import {at}/keys"), 0, &[]);
+    assert_eq!(value(&api, "vault"), "v");
+    redis(&source, "FLUSHALL|SET k v");
+    run(&source, &format!("export --format rdb {at}/database0"), 0, &[]);
+    run(&target, &format!("import {at}/database0"), 0, &[]);
 }

@@ -134,7 +134,7 @@ fn an_expired_pair_is_skipped() {
 }
 
 #[test]
-fn an_export_that_is_cut_off_anywhere_needs_a_flag() {
+fn an_export_that_lacks_any_line_needs_a_flag() {
     let server = Server::start(&[]);
     ask(&mut Resp::connect(server.address()), "MSET a 1 b 2");
     let text = String::from_utf8(run(&server, "export -").stdout).unwrap();
@@ -145,12 +145,14 @@ fn an_export_that_is_cut_off_anywhere_needs_a_flag() {
         (&text[..ends[1] + 5], 1),
         (&text[..ends[2]], 2),
         (&text[ends[1]..], 1),
+        (&[&text[..ends[0]], &text[ends[1]..]].concat(), 1),
         (&[&text[..ends[1]], &text].concat(), 3),
     ] {
         assert!(import(&server, "", cut).contains("use --allow-truncated"), "{cut}");
         let output = import(&server, " --allow-truncated", cut);
         assert!(output.starts_with(&format!("imported {pairs} pairs")), "{cut}: {output}");
     }
+    assert!(import(&server, "", &text[ends[0]..ends[2]]).starts_with("imported 2 pairs"));
     assert!(!run(&server, "import -").status.success());
     // Release 0.1.5 exports an empty store as an empty file.
     assert!(import(&server, "", "").starts_with("imported 0 pairs"));

@@ -29,8 +29,9 @@ const UPLOAD_BYTES_EXPECTED: u64 = 5000 * (64 << 20);
 /// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
 /// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
 /// in "database", and an expiry time in "expires_at_ms". A Memcached item can have "flags" and
-/// "stale", and a Consul key "flags". Lines without a key have the function libraries and the
-/// search indexes, and mark the start and the end, so that `kvorum import` detects a truncation.
+/// "stale", and a Consul key "flags". Lines without a key have the function libraries, the search
+/// indexes and the number of Consul's database. They also mark the start and the end, so that
+/// `kvorum import` detects a missing line.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load.
 ///
@@ -204,7 +205,7 @@ enum Sink<'a> {
 /// An export that is being written.
 pub(super) struct Output<'a> {
     sink: Sink<'a>,
-    pairs: u64,
+    pub(super) pairs: u64,
     progress: Progress,
 }
 

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use kvorum_client::{Connection, Reply, RequestId, Value};
-use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
+use kvorum_commands::{ConsulDatabase, ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_state::store::search::Catalog;
@@ -19,16 +19,17 @@ use crate::output::of_reply;
 use crate::server_error::ServerError;
 
 pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
-    let mut json = Json { flags, output: Some(output), all: Shared::default() };
+    let mut json = Json { flags, output: Some(output), objects: 0, all: Shared::default() };
     // This comes before any step that can fail, so that an import detects the failure.
     json.write_object(&json!({ "export": "begin" }))?;
     each_source(flags, &mut |source| json.copy(source))?;
-    json.write_object(&json!({ "export": "end" }))
+    let lines = json.output.as_ref().map_or(0, |it| it.pairs) + json.objects + 1;
+    json.write_object(&json!({ "export": "end", "lines": lines }))
 }
 
 /// Reports the data of the store that an export omits, without exporting anything.
 pub(super) fn check(flags: &ExportFlags) -> Result<(), Error> {
-    let mut json = Json { flags, output: None, all: Shared::default() };
+    let mut json = Json { flags, output: None, objects: 0, all: Shared::default() };
     each_source(flags, &mut |source| json.copy(source))
 }
 
@@ -126,6 +127,8 @@ struct Json<'a, 'o> {
     flags: &'a ExportFlags,
     /// `None` if only the extras are checked.
     output: Option<&'a mut Output<'o>>,
+    /// The number of lines without a key so far.
+    objects: u64,
     all: Shared,
 }
 
@@ -182,13 +185,16 @@ impl Json<'_, '_> {
         })
     }
 
-    /// Writes a group's libraries and indexes, and reports its other extras.
+    /// Writes a group's libraries, indexes and Consul database, and reports its other extras.
     fn add_extras(&mut self, extras: &Extras) -> Result<(), Error> {
         self.all.check_export(self.flags, extras)?;
         if extras.withheld > 0 && self.output.is_some() && !self.flags.keys_only {
             let what = "the export omits function libraries or search indexes, which need \
                         +function|list and +ft._definitions, or else --keys-only";
             omissions::unsupported(self.flags.skip_unsupported, what)?;
+        }
+        if let Some(ConsulDatabase { number, is_shared }) = extras.consul_database {
+            self.write_object(&json!({ "consul": { "database": number, "shared": is_shared } }))?;
         }
         let text = |bytes: &[u8]| of_reply(&Value::Bytes(bytes.to_vec()));
         for [key, code] in &extras.libraries {
@@ -206,6 +212,7 @@ impl Json<'_, '_> {
     fn write_object(&mut self, object: &serde_json::Value) -> Result<(), Error> {
         match &mut self.output {
             Some(output) if !self.flags.keys_only => {
+                self.objects += 1;
                 output.write(format!("{object}\n").as_bytes(), 0)
             }
             _ => Ok(()),
@@ -216,7 +223,8 @@ impl Json<'_, '_> {
 /// Decodes the first part of an export with `EXTRAS`.
 fn decode_extras(part: &Value) -> Option<Extras> {
     let Value::Array(fields) = part else { return None };
-    let [leased, etcd, consul, users, withheld, indexes, libraries @ ..] = &fields[..] else {
+    let [leased, etcd, consul, users, withheld, database, indexes, libraries @ ..] = &fields[..]
+    else {
         return None;
     };
     let count = |field: &Value| u64::try_from(field.as_integer()?).ok();
@@ -229,6 +237,7 @@ fn decode_extras(part: &Value) -> Option<Extras> {
         consul: count(consul)?,
         users: count(users)?,
         withheld: count(withheld)?,
+        consul_database: ConsulDatabase::decode(database.as_bytes()?),
         indexes: bytes(indexes)?,
         libraries: libraries.collect::<Option<_>>()?,
     })

@@ -58,7 +58,7 @@ pub(crate) struct ImportFlags {
     /// List and skip what kvorum cannot store, such as module types and databases above 15
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
-    /// Import an RDB file, an AOF or an export that is cut off, as far as it is whole
+    /// Import an RDB file, an AOF or an export that is cut off, or an export that was filtered
     #[arg(long)]
     pub(crate) allow_truncated: bool,
     /// Accept a source that takes writes during the copy, or that is only a part of the data

@@ -33,6 +33,7 @@ pub(super) fn import(
         is_dry_run,
         keeps_existing: flags.keep_existing,
         allows_truncated: flags.allow_truncated,
+        skips_unsupported: flags.skip_unsupported,
     };
     let mut progress = Progress::new("import", "pairs");
     let (notify, mut advance) = (|line: &str| warn(line), |pairs| progress.at(pairs, None));

@@ -12,15 +12,15 @@ use std::time::SystemTime;
 use kvorum_client::{self as client, CallOptions};
 use kvorum_collections::CollectionRef;
 use kvorum_commands::keyspace::Value;
-use kvorum_commands::matches;
 use kvorum_commands::rdb::{self, Dialect};
+use kvorum_commands::{ConsulDatabase, matches};
 use kvorum_config::parse_resident_max;
 use kvorum_core::SalvagedState;
-use kvorum_formats::{Bytes, Name, Record};
+use kvorum_formats::{Bytes, Name, Problem, Record};
 use kvorum_machine::{directory, set_aside};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::Indexes;
-use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
+use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError, serve_consul};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
@@ -150,13 +150,17 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
         connect(Mode::DryRun { keeps_existing: !flags.overwrite }).map_err(failed)?;
     rehearsal.rehearse(false).map_err(failed)?;
     rehearsal.check_writable().map_err(failed)?;
-    let (mut counts, libraries, indexes) =
+    let (mut counts, libraries, indexes, consul) =
         plan(flags, &mut source, rehearsal).inspect_err(|_| note_set_aside())?;
     note_set_aside();
     let skips = |what: &dyn std::fmt::Display| {
         flags.skip_unsupported.then(|| warn(format_args!("skipped: {what}"))).is_some()
     };
     let indexes = indexes.supported(&groups, &skips).map_err(failed)?;
+    match consul.map_or(Ok(()), |it| serve_consul(&groups, it, flags.dry_run)) {
+        Err(Problem::Unsupported(what)) => omissions::unsupported(flags.skip_unsupported, what)?,
+        served => served.map_err(|problem| Error::Command(problem.to_string().into()))?,
+    }
     if !flags.dry_run {
         let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
         let mut target = connect(mode).map_err(failed)?;
@@ -521,9 +525,10 @@ fn plan(
     flags: &RecoverFlags,
     source: &mut Source,
     mut target: Target,
-) -> Result<(Counts, u64, Indexes), Error> {
+) -> Result<(Counts, u64, Indexes, Option<ConsulDatabase>), Error> {
     let (mut changes, mut libraries) = (Changes::new(flags, target.groups().clone()), Vec::new());
     let (mut has_match, mut has_other_libraries) = (false, false);
+    let mut databases = BTreeSet::new();
     let mut unmatched: Vec<_> = flags.patterns.iter().map(|it| it.as_bytes()).collect();
     let (mut omitted, extras) = source.each_value(flags, &mut |exported| {
         if matches!(exported, Exported::Function(_)) && !flags.selects_libraries() {
@@ -531,7 +536,8 @@ fn plan(
             return Ok(());
         }
         has_match = true;
-        if let Exported::Key { name, .. } = exported {
+        if let Exported::Key { database, name, .. } = exported {
+            databases.insert(database);
             unmatched.retain(|pattern| !matches(pattern, name));
         }
         if let Some(error) = put(flags, &mut target, &exported)? {
@@ -568,7 +574,8 @@ fn plan(
     if !flags.ignore_memory_max {
         check_memory(&target, &lookups)?;
     }
-    Ok((counts, libraries.len() as u64, omitted.indexes))
+    let consul = extras.consul_database.filter(|it| databases.contains(&it.number));
+    Ok((counts, libraries.len() as u64, omitted.indexes, consul))
 }
 
 /// Warns of the `unmatched` patterns, and fails if the source has nothing to recover.

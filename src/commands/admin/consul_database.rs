@@ -27,7 +27,7 @@ impl ConsulDatabase {
     pub const SHARED: ConsulDatabase = ConsulDatabase { number: 0, is_shared: true };
 
     /// The name of its record.
-    pub(crate) const KEY: &str = "consul-database";
+    pub const KEY: &str = "consul-database";
 
     /// Returns the number, unless Redis clients share the database.
     #[must_use]

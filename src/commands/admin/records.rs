@@ -138,9 +138,16 @@ fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     }
     if record == Record::ConsulDatabase {
         let wanted = ConsulDatabase::decode(args.get(3)).ok_or(CommandError::DbIndex)?;
-        let is_taken = wanted.reserved().is_some_and(|number| keys.count(number).keys > 0);
-        if ConsulDatabase::stored(keys).is_some() || is_taken {
-            return Err(CommandError::Words("ERR Consul has a database, or that one has keys"));
+        match ConsulDatabase::stored(keys) {
+            Some(stored) if stored.number == wanted.number => {
+                reply.simple("OK");
+                return Ok(());
+            }
+            Some(_) => return Err(CommandError::Words("ERR Consul has another database")),
+            None if wanted.reserved().is_some_and(|number| keys.count(number).keys > 0) => {
+                return Err(CommandError::Words("ERR the database has other keys"));
+            }
+            None => {}
         }
     }
     let key = record.to_string();

@@ -46,8 +46,15 @@ pub enum Object {
     Pair(Pair),
     /// The first line of an export.
     Begin,
-    /// The last line of a complete export.
-    End,
+    /// The last line of a complete export, with the number of all its lines.
+    End(u64),
+    /// The database of Consul's keys.
+    Consul {
+        /// Its number.
+        database: u8,
+        /// Whether Redis clients use it too.
+        is_shared: bool,
+    },
     /// The code of a function library.
     Function(Vec<u8>),
     /// The words of an `FT.CREATE` or an `FT.ALIASADD`.
@@ -55,13 +62,20 @@ pub enum Object {
 }
 
 impl Object {
-    /// Converts the only field of an object that is not a pair.
-    fn of_field(name: &str, value: &Value) -> Option<Object> {
-        match (name, value.as_str()) {
-            ("export", Some("begin")) => Some(Object::Begin),
-            ("export", Some("end")) => Some(Object::End),
-            ("function", _) => bytes(value).map(Object::Function),
-            ("search", _) => {
+    /// Converts an object that is not a pair, given its first field and the others.
+    fn of_fields(name: &str, value: &Value, others: &[(String, Value)]) -> Option<Object> {
+        match (name, value.as_str(), others) {
+            ("export", Some("begin"), []) => Some(Object::Begin),
+            ("export", Some("end"), [(name, lines)]) if name == "lines" => {
+                lines.as_u64().map(Object::End)
+            }
+            ("consul", _, []) => {
+                let number = u8::try_from(value["database"].as_u64()?).ok();
+                let database = number.filter(|it| *it < DATABASES)?;
+                Some(Object::Consul { database, is_shared: value["shared"].as_bool()? })
+            }
+            ("function", _, []) => bytes(value).map(Object::Function),
+            ("search", _, []) => {
                 let words: Vec<_> = value.as_array()?.iter().map(bytes).collect::<Option<_>>()?;
                 let is_valid = match words.first()?.as_slice() {
                     b"FT.CREATE" => words.len() > 3,
@@ -184,11 +198,13 @@ impl<'de> Visitor<'de> for PairVisitor {
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Object, M::Error> {
         let (mut fields, mut is_first) = (Fields::default(), true);
         while let Some(name) = map.next_key::<String>()? {
-            if is_first && matches!(&*name, "export" | "function" | "search") {
-                let object = Object::of_field(&name, &map.next_value()?);
-                let is_alone = map.next_key::<String>()?.is_none();
+            if is_first && matches!(&*name, "export" | "consul" | "function" | "search") {
+                let value = map.next_value()?;
+                let others = std::iter::from_fn(|| map.next_entry().transpose());
+                let others: Vec<_> = others.collect::<Result<_, _>>()?;
                 let what = format_args!("{name} is not as kvorum export writes it");
-                return object.filter(|_| is_alone).ok_or_else(|| M::Error::custom(what));
+                return Object::of_fields(&name, &value, &others)
+                    .ok_or_else(|| M::Error::custom(what));
             }
             fields.read(&name, &mut map)?;
             is_first = false;
@@ -389,6 +405,8 @@ mod tests {
             (br#"{"value":"v"}"#, "missing key"),
             (br#"{"export":"middle"}"#, "export is not as"),
             (br#"{"export":"end","key":"k"}"#, "export is not as"),
+            (br#"{"export":"end","lines":-1}"#, "export is not as"),
+            (br#"{"consul":{"database":16,"shared":false}}"#, "consul is not as"),
             (br#"{"search":["FLUSHALL"]}"#, "search is not as"),
             (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
             (br#"{"key":"k","set":[],"flags":1}"#, "only a string can have flags"),

@@ -5,6 +5,7 @@
 //! slots move. So this module orders its own writes, and repeats a failed batch line by line.
 
 mod collections;
+mod consul;
 mod foreign;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use kvorum_client::{
     self as client, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value,
 };
+use kvorum_commands::ConsulDatabase;
 use kvorum_formats::json::{
     Content, DeferredMetadata, Expiry, Object, PAIR_BYTES_MAX, Pair, Stop, parse_object,
     read_documents, utf8,
@@ -89,8 +91,10 @@ pub struct Options {
     pub is_dry_run: bool,
     /// Whether a pair is skipped if its key exists.
     pub keeps_existing: bool,
-    /// Whether an export that is cut off is imported as far as it is whole.
+    /// Whether an export that lacks lines is imported as far as it is whole.
     pub allows_truncated: bool,
+    /// Whether a database is skipped if only one of the stores has Consul's keys in it.
+    pub skips_unsupported: bool,
 }
 
 /// The libraries and indexes of an input, and the counts of its skipped data.
@@ -206,8 +210,13 @@ pub struct Import<'a> {
     /// The number of pairs whose key existed.
     kept: u64,
     allows_truncated: bool,
-    /// Whether an export has begun, and has not ended.
-    is_in_export: bool,
+    skips_unsupported: bool,
+    /// The number of lines so far of an export that has begun, and has not ended.
+    export_lines: Option<u64>,
+    /// The database of Consul's keys, if the export has named it.
+    consul: Option<ConsulDatabase>,
+    /// Whether the keys of each database are imported, once the export has had one.
+    admitted: [Option<bool>; DATABASES as usize],
     /// Whether each database may have received keys.
     written: [bool; DATABASES as usize],
     rest: Rest,
@@ -236,7 +245,7 @@ impl<'a> Import<'a> {
     pub fn new(
         client: &'a Client,
         path: &'a Path,
-        Options { is_dry_run, keeps_existing, allows_truncated }: Options,
+        Options { is_dry_run, keeps_existing, allows_truncated, skips_unsupported }: Options,
         notify: Notify<'a>,
         progress: &'a mut dyn FnMut(u64),
     ) -> Result<Import<'a>, client::Error> {
@@ -252,7 +261,10 @@ impl<'a> Import<'a> {
             keeps_existing,
             kept: 0,
             allows_truncated,
-            is_in_export: false,
+            skips_unsupported,
+            export_lines: None,
+            consul: None,
+            admitted: Default::default(),
             written: Default::default(),
             rest: Rest::default(),
             pipeline,
@@ -315,7 +327,9 @@ impl<'a> Import<'a> {
                 Err(what) if is_first => {
                     return Err(self.stop_at(number, foreign_format(&line).unwrap_or(what)));
                 }
-                Err(what) if is_unfinished && (self.is_in_export || self.allows_truncated) => {
+                Err(what)
+                    if is_unfinished && (self.export_lines.is_some() || self.allows_truncated) =>
+                {
                     self.cut_off(Some(number), &what)?;
                 }
                 Err(what) => return Err(self.stop_at(number, what)),
@@ -338,15 +352,29 @@ impl<'a> Import<'a> {
     }
 
     fn add(&mut self, line: u64, object: Object) -> Result<(), ImportError> {
+        self.export_lines = self.export_lines.map(|lines| lines + 1);
         match object {
             Object::Pair(pair) => self.store(line, pair)?,
             Object::Function(code) => self.rest.libraries.push(code),
             Object::Search(words) => self.rest.indexes.push(words),
-            Object::Begin if self.is_in_export => self.cut_off(Some(line), NO_END)?,
-            Object::End if !self.is_in_export => {
-                self.cut_off(Some(line), "the export lacks its first line")?;
+            Object::Consul { database, is_shared } => {
+                self.consul = Some(ConsulDatabase { number: database, is_shared });
             }
-            Object::Begin | Object::End => self.is_in_export = !self.is_in_export,
+            Object::Begin => {
+                if self.export_lines.replace(1).is_some() {
+                    self.cut_off(Some(line), NO_END)?;
+                }
+                self.consul = None;
+                self.admitted.fill(None);
+            }
+            Object::End(written) => match self.export_lines.take() {
+                None => self.cut_off(Some(line), "the export lacks its first line")?,
+                Some(lines) if lines != written => {
+                    let what = format!("the export has {lines} lines instead of {written}");
+                    self.cut_off(Some(line), &what)?;
+                }
+                Some(_) => {}
+            },
         }
         Ok(())
     }
@@ -354,15 +382,18 @@ impl<'a> Import<'a> {
     /// Fails because a part of the input is missing, or only warns if that is allowed.
     fn cut_off(&mut self, line: Option<u64>, what: &str) -> Result<(), ImportError> {
         if self.allows_truncated {
-            (self.notify)(&format!("warning: the input is cut off: {what}"));
+            (self.notify)(&format!("warning: the input is cut off or edited: {what}"));
             return Ok(());
         }
         self.flush()?;
-        let remedy = "the input is cut off, so export it again, or use --allow-truncated";
+        let remedy = "the input is cut off or edited, so export it again, or use --allow-truncated";
         Err(self.stop(line, format!("{what}; {remedy}")))
     }
 
     fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+        if !self.admits(line, pair.database)? {
+            return Ok(());
+        }
         self.written[usize::from(pair.database)] = true;
         let has_offset = matches!(&pair.value, Content::Collection(part) if part.offset.is_some());
         let is_replaced = |open: &mut Open<'_>| !has_offset && open.is_at(pair.database, &pair.key);
@@ -380,7 +411,7 @@ impl<'a> Import<'a> {
     /// Stores all that remains at the end of the input.
     fn finish(&mut self) -> Result<(), ImportError> {
         self.open.take().map_or(Ok(()), |open| self.close(open))?;
-        if self.is_in_export {
+        if self.export_lines.is_some() {
             self.cut_off(None, NO_END)?;
         }
         self.flush()

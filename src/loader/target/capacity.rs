@@ -5,7 +5,7 @@ use kvorum_protocol::Limits;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::SLOTS;
 
-use super::TargetError;
+use super::{Reserved, TargetError};
 use crate::groups::{Groups, if_permitted};
 
 /// The limits of the groups that own slots.
@@ -17,8 +17,8 @@ pub struct Capacity {
     pub memory: Option<Vec<Memory>>,
     /// The databases that `--database-limits` gives a size or a policy, in each group.
     pub databases: Vec<Memory>,
-    /// The database that is reserved for Consul's keys, if the user may run `INFO`.
-    pub reserved_database: Option<u8>,
+    /// The database that is reserved for Consul's keys.
+    pub reserved: Reserved,
 }
 
 /// One group's memory for keys and values, in bytes.
@@ -62,8 +62,7 @@ impl Capacity {
         };
         let memory = self.memory.zip(other.memory).map(|(one, other)| [one, other].concat());
         let databases = [self.databases, other.databases].concat();
-        let reserved_database = self.reserved_database.or(other.reserved_database);
-        Capacity { limits, memory, databases, reserved_database }
+        Capacity { limits, memory, databases, reserved: self.reserved.max(other.reserved) }
     }
 
     fn of_group(groups: &Groups, position: usize) -> Result<Capacity, Error> {
@@ -79,8 +78,9 @@ impl Capacity {
         };
         let mut databases = Vec::new();
         let info = if_permitted(info(client, &leader))?;
-        let reserved_database =
-            info.as_ref().and_then(|it| number(it.lines(), "reserved_database:"));
+        let reserved = info.as_ref().map_or(Reserved::Unknown, |it| {
+            number(it.lines(), "reserved_database:").map_or(Reserved::None, Reserved::Database)
+        });
         let memory = info.and_then(|info| {
             let group = groups.map().map(|map| map.groups[position].number);
             let memory = Memory {
@@ -98,7 +98,7 @@ impl Capacity {
             databases.extend(all.filter(|it| it.max < u64::MAX || it.evicts && !memory.evicts));
             Some(if memory.max > 0 { vec![memory] } else { Vec::new() })
         });
-        Ok(Capacity { limits, memory, databases, reserved_database })
+        Ok(Capacity { limits, memory, databases, reserved })
     }
 
     /// Returns the limits that apply to some databases: those of the groups, and their own.

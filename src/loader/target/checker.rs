@@ -29,7 +29,7 @@ impl Checker {
             probe: None,
             keeps_existing: false,
             limits,
-            reserved: Reserved(None),
+            reserved: Reserved::None,
         }
     }
 

@@ -17,6 +17,7 @@
 mod batch;
 mod capacity;
 mod checker;
+mod consul;
 mod error;
 mod keys;
 mod parts;
@@ -43,6 +44,7 @@ use writer::Writer;
 pub use batch::Batch;
 pub use capacity::{Capacity, Memory, Usage};
 pub use checker::{Checker, key_memory};
+pub use consul::serve_consul;
 pub use error::{Error, TargetError, with_remedy};
 pub use keys::commands_of;
 pub use parts::{Part, Parts};
@@ -136,14 +138,14 @@ impl Target {
     /// Accepts keys in the database of Consul's keys, because they come from kvorum itself.
     #[must_use]
     pub fn with_consul_keys(mut self) -> Target {
-        self.capacity.reserved_database = None;
+        self.capacity.reserved = Reserved::None;
         self
     }
 
     /// Returns the database whose keys are unsupported.
     #[must_use]
     pub fn reserved(&self) -> Reserved {
-        Reserved(self.capacity.reserved_database)
+        self.capacity.reserved
     }
 
     /// From now on, reports the keys and libraries that the groups would reject as unsupported. A

@@ -5,33 +5,53 @@ use kvorum_formats::{FileError, Key, Problem};
 /// The replicated commands that do not use the selected database.
 const GLOBAL: [&str; 6] = ["FLUSHALL", "FUNCTION", "PUBLISH", "SCRIPT", "SPUBLISH", "SWAPDB"];
 
-/// The database of Consul's keys, if the target reserves one.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Reserved(pub Option<u8>);
+/// The database that the target reserves. The greatest value among its groups applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reserved {
+    /// It reserves none.
+    None,
+    /// The user may not run `INFO`, so it could be any except 0.
+    Unknown,
+    /// It reserves this one.
+    Database(u8),
+}
 
 impl Reserved {
+    /// Returns the database, if it is known.
+    #[must_use]
+    pub fn number(self) -> Option<u8> {
+        if let Reserved::Database(number) = self { Some(number) } else { None }
+    }
+
     /// Checks that a command leaves that database alone.
     ///
     /// # Errors
-    /// The command would run in it.
+    /// The command would or could run in it.
     pub fn check_command(self, database: u8, words: &[&[u8]]) -> Result<(), Problem> {
         let is_global = || GLOBAL.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()));
-        if self.0 == Some(database) && !is_global() { Err(problem(database)) } else { Ok(()) }
+        self.check(database).or_else(|problem| if is_global() { Ok(()) } else { Err(problem) })
     }
 
     pub(super) fn check_key(self, key: &Key<'_>) -> Result<(), FileError> {
         let &Key { offset, database, ref name, .. } = key;
-        if self.0 != Some(database) {
-            return Ok(());
-        }
-        let key = Some((database.into(), name.clone()));
-        Err(FileError { offset, key, problem: problem(database) })
+        self.check(database).map_err(|problem| {
+            let key = Some((database.into(), name.clone()));
+            FileError { offset, key, problem }
+        })
     }
-}
 
-fn problem(database: u8) -> Problem {
-    Problem::Unsupported(format!(
-        "the target reserves database {database} for Consul's keys; move the source's keys to \
-         another database, or import into a new store before its Consul port first opens"
-    ))
+    pub(crate) fn check(self, database: u8) -> Result<(), Problem> {
+        match self {
+            Reserved::Unknown if database != 0 => Err(Problem::Unreadable(format!(
+                "cannot check whether the target reserves database {database} for Consul's keys, \
+                 because the user may not run INFO; grant +info"
+            ))),
+            Reserved::Database(number) if number == database => Err(Problem::Unsupported(format!(
+                "the target reserves database {database} for Consul's keys; move the source's \
+                 keys to another database, or import into a new store before its Consul port \
+                 first opens"
+            ))),
+            _ => Ok(()),
+        }
+    }
 }

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use kvorum_client::Client;
 use kvorum_protocol::limits::DATABASES;
 
-use crate::ports::{FLAGS_BYTES, Options, Port, check_memory, server_info};
+use crate::groups::server_info;
+use crate::ports::{FLAGS_BYTES, Options, Port, check_memory};
 use crate::redis::{Endpoint, Error};
 use crate::target::{Counts, Mode, Target, key_memory};
 use crate::{Notify, unix_time_ms};

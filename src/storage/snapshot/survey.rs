@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use kvorum_commands::ConsulDatabase;
 use kvorum_commands::rdb::is_library_key;
 use kvorum_core::etcd::KeyCounter;
 use kvorum_core::state::consul::is_registered;
@@ -24,6 +25,8 @@ pub struct Extras {
     pub users: u64,
     /// The number of function libraries and index records that the user may not read.
     pub withheld: u64,
+    /// The database of Consul's keys. It is never 0, which an upgrade records even without Consul.
+    pub consul_database: Option<ConsulDatabase>,
     /// The record of the search indexes, or nothing.
     pub indexes: Vec<u8>,
     /// The key and the code of each function library.
@@ -59,6 +62,10 @@ impl Survey {
             CONSUL => self.extras.consul += u64::from(is_registered(key)),
             USERS => self.extras.users += 1,
             SETTINGS if key == Catalog::KEY => self.extras.indexes = value.to_vec(),
+            SETTINGS if key == ConsulDatabase::KEY.as_bytes() => {
+                self.extras.consul_database =
+                    ConsulDatabase::decode(value).filter(|it| *it != ConsulDatabase::SHARED);
+            }
             FUNCTIONS if is_library_key(key) => {
                 self.extras.libraries.push([key.to_vec(), value.to_vec()]);
             }

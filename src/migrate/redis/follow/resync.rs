@@ -90,7 +90,7 @@ impl Resync {
             (_, true) => None,
             (_, false) => slots.flush_command(),
         };
-        let reserved = target.reserved().0;
+        let reserved = target.reserved().number();
         let sizes = (0..).zip(&self.sizes).filter(|(database, _)| Some(*database) != reserved);
         let clears = sizes.filter_map(|(database, size)| Some((database, clear(size)?)));
         let flushes = !self.overwrites() && !earlier.is_empty();

@@ -157,7 +157,7 @@ impl<'a> Verifier<'a> {
     pub(super) fn compare_all(&mut self) -> Result<Summary, Error> {
         let (groups, nodes) = (self.groups, self.nodes.connections.iter_mut());
         let offsets = nodes.map(Connection::replication_offset).collect::<Result<Vec<_>, _>>()?;
-        let reserved = Capacity::of(groups)?.reserved_database;
+        let reserved = Capacity::of(groups)?.reserved.number();
         for database in 0..DATABASES {
             self.compare_source_keys(database)?;
             for client in groups.clients().iter().filter(|_| Some(database) != reserved) {

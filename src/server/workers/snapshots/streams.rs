@@ -239,15 +239,17 @@ fn failed(error: SnapshotError) -> StreamReply {
     StreamReply::Failed(ErrorCode::Busy, format!("{error}; try another node"))
 }
 
-/// Encodes an array of the counts, the indexes, and the key and the code of each library.
+/// Encodes an array of the counts, the two records, and the key and the code of each library.
 fn encode_extras(extras: &Extras) -> Vec<u8> {
-    let Extras { leased, etcd, consul, users, withheld, indexes, libraries } = extras;
+    let Extras { leased, etcd, consul, users, withheld, consul_database, indexes, libraries } =
+        extras;
     let counts = [leased, etcd, consul, users, withheld];
     let libraries = libraries.as_flattened();
     let mut out = Vec::new();
     let mut reply = Reply::neutral(&mut out, usize::MAX);
-    reply.array(counts.len() + 1 + libraries.len());
+    reply.array(counts.len() + 2 + libraries.len());
     counts.into_iter().for_each(|count| reply.unsigned(*count));
+    reply.bulk(&consul_database.map(|it| it.encode()).unwrap_or_default());
     std::iter::once(indexes).chain(libraries).for_each(|bytes| reply.bulk(bytes));
     out
 }

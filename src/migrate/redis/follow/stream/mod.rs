@@ -15,6 +15,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 use kvorum_commands::first_key;
+use kvorum_formats::Problem;
 use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
@@ -250,6 +251,7 @@ impl<'a, 'c> Applier<'a, 'c> {
                     Ok(()) => self.database().and_then(|database| {
                         match self.target.reserved().check_command(database, words) {
                             Ok(()) => self.push(database, words),
+                            Err(Problem::Unreadable(what)) => Err(Error::fatal(what)),
                             Err(cause) => self.skip(command, &cause),
                         }
                     }),
@@ -281,7 +283,7 @@ impl<'a, 'c> Applier<'a, 'c> {
     }
 
     fn is_in_reserved_database(&self) -> bool {
-        self.target.reserved().0.map(u32::from) == Some(self.offset.database)
+        self.target.reserved().number().map(u32::from) == Some(self.offset.database)
     }
 
     fn flush(&mut self, slots: &Slots, databases: std::ops::Range<u8>) -> Result<(), Error> {
