@@ -181,6 +181,7 @@ fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
         ("--fsync=never", "CONFIG RECORD consul-database 13", "another database"),
         ("--fsync=never", "SELECT 14|SET own 1", "other keys"),
         ("--fsync=never", "ACL SETUSER default -config", "config"),
+        ("--hold-cluster-version=11", "PING", "cannot serve"),
     ] {
         let target = Server::start(&[flag]);
         redis(&target, setup);

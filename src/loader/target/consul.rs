@@ -52,7 +52,12 @@ fn record(
     }
     let name = Record::ConsulDatabase.to_string();
     match client.command(&[b"CONFIG", &b"RECORD"[..], name.as_bytes(), &consul.encode()]) {
-        Err(error) if matches!(error.cause(), Cause::CommandFailed | Cause::Denied) => {
+        Err(error)
+            if matches!(
+                error.cause(),
+                Cause::CommandFailed | Cause::BadRequest | Cause::Denied
+            ) =>
+        {
             Ok(Some(error.to_string()))
         }
         result => result.map(|_| None),
