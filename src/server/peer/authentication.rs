@@ -10,12 +10,11 @@
 //! - If clients must authenticate, a peer that proves no valid password must run as the same user,
 //!   which can read the data directory anyway.
 
-use std::fs;
-
 use kvorum_config::{Config, TlsMode};
 use kvorum_protocol::peer::{Introduction, Reason, Rejection, Secret};
 use mio::net::TcpStream;
 
+use super::socket_owner::socket_owner;
 use crate::auth::Users;
 
 /// The secrets that this node offers and accepts.
@@ -134,11 +133,11 @@ impl Authentication {
             return Ok(());
         }
         let own = rustix::process::geteuid().as_raw();
-        let owners = owners_of_peer(socket);
-        let user = match owners.iter().find(|it| ![own, 0].contains(it)) {
-            Some(user) => format!("the user {user}"),
-            None if owners.is_empty() => "an unknown user".to_owned(),
-            None => return Ok(()),
+        let owner = socket.peer_addr().and_then(|peer| socket_owner(peer, socket.local_addr()?));
+        let user = match owner {
+            Ok(user) if [own, 0].contains(&user) => return Ok(()),
+            Ok(user) => format!("the user {user}"),
+            Err(error) => format!("an unknown user ({error})"),
         };
         let sentence = format!(
             "node {} runs as {user} and node {} as the user {own}, and clients must authenticate; \
@@ -147,21 +146,4 @@ impl Authentication {
         );
         Err(Rejection { reason: Reason::Secret, sentence })
     }
-}
-
-/// Returns the owners of the sockets on this host that have the ports of `socket` in reverse.
-fn owners_of_peer(socket: &TcpStream) -> Vec<u32> {
-    const ESTABLISHED: &str = "01";
-    let (Ok(own), Ok(peer)) = (socket.local_addr(), socket.peer_addr()) else { return Vec::new() };
-    let [own, peer] = [own, peer].map(|address| format!(":{:04X}", address.port()));
-    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/self/net/{name}")));
-    let owner = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
-        [_, local, remote, ESTABLISHED, _, _, _, user, ..]
-            if local.ends_with(&peer) && remote.ends_with(&own) =>
-        {
-            user.parse().ok()
-        }
-        _ => None,
-    };
-    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(owner).collect()
 }

@@ -25,6 +25,7 @@ mod round_trips;
 mod route;
 mod secret_file;
 mod security;
+mod socket_owner;
 
 pub use authentication::Authentication;
 pub use keepalive::SharedLinks;
