@@ -104,6 +104,22 @@ mod long {
     }
 
     #[test]
+    fn a_write_at_a_lagging_member_gets_the_space_that_its_pipeline_frees() {
+        for flag in ["--memory-max=8mb", "--database-limits=0=8mb"] {
+            let nodes = Nodes::start(&[flag]);
+            let follower = nodes.cluster.followers()[0];
+            let mut client = nodes.connect(follower);
+            assert_eq!(ask(&mut client, "SET greeting hi"), "+OK");
+            nodes.relays[follower - 1].cut();
+            let mut filler = nodes.connect(nodes.cluster.leader());
+            assert_eq!(ask(&mut filler, "SETRANGE blob 20000000 x"), ":20000001");
+            assert!(ask(&mut filler, "SET greeting hello").contains("OOM"), "{flag}");
+            let pipeline = || client.pipeline(&["DEL blob", "SET greeting hello"]).concat();
+            assert_eq!(nodes.while_lagging(follower, pipeline), ":1 +OK ", "{flag}");
+        }
+    }
+
+    #[test]
     fn a_lagging_member_has_the_new_permissions_and_settings() {
         let nodes = Nodes::start(&[]);
         let follower = nodes.cluster.followers()[0];

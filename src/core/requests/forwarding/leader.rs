@@ -139,6 +139,17 @@ impl Origins {
                         replicated.delay(delay);
                         break;
                     }
+                    // An earlier write of the same pipeline may free the space. A member that lags
+                    // does not see the limit, and so has not waited for that write.
+                    Err(NotAdmitted::Refuse(
+                        Refusal::MemoryLimit
+                        | Refusal::ResidentLimit
+                        | Refusal::DatabaseLimit
+                        | Refusal::DiskFull,
+                    )) if origin.last_index > replicated.raft.log().applied() => {
+                        replicated.delay(Delay::Replication);
+                        break;
+                    }
                     Err(NotAdmitted::Refuse(refusal)) => {
                         if refusal == Refusal::Denied {
                             // The member must have the new users when it answers its client.
