@@ -6,7 +6,6 @@ use kvorum_protocol::notices::{Class, Notices};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Shape;
 
-use crate::GroupLimit;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
 use crate::database_limits::{DatabaseLimits, EvictionPolicy};
@@ -118,12 +117,6 @@ impl Setting {
     #[must_use]
     pub fn is_replicated(&self) -> bool {
         matches!(self, Setting::Notices(_) | Setting::ScriptStepsMax(_))
-    }
-
-    /// Whether it is a limit, which goes through the log if the group has several members.
-    #[must_use]
-    pub fn is_limit(&self) -> bool {
-        GroupLimit::NAMES.contains(&self.pair().0)
     }
 
     /// Returns the name and the value, as `CONFIG SET` takes them.

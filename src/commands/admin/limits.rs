@@ -31,6 +31,12 @@ impl GroupLimit {
         "tracking-table-max-keys",
     ];
 
+    /// Whether a setting is a limit, which goes through the log if the group has several members.
+    #[must_use]
+    pub fn includes(setting: &Setting) -> bool {
+        GroupLimit::NAMES.contains(&setting.pair().0)
+    }
+
     /// Returns the key of the item that holds the group's value of a limit.
     #[must_use]
     pub fn key_of(setting: &Setting) -> String {

@@ -4,9 +4,9 @@
 
 use kvorum_commands::acl::{PROTECTED_MODE, USERS_OUTDATED};
 use kvorum_commands::{
-    After, CommandNumber, Facts, LocalCommand, Mode, Role, ServerEffect, Setting, SocketFacts,
-    code_of_refusal, credentials, execute, is_subscription, replicate_call, reports_leader,
-    reports_memory, role_of,
+    After, CommandNumber, Facts, GroupLimit, LocalCommand, Mode, Role, ServerEffect, Setting,
+    SocketFacts, code_of_refusal, credentials, execute, is_subscription, replicate_call,
+    reports_leader, reports_memory, role_of,
 };
 use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
@@ -180,7 +180,7 @@ impl RespFrontend {
                     out.extend_from_slice(LIMIT_IN_TRANSACTION);
                     return Ok(());
                 }
-                if settings.iter().any(Setting::is_limit) && lacks_group_limits(turn) {
+                if settings.iter().any(GroupLimit::includes) && lacks_group_limits(turn) {
                     out.extend_from_slice(LIMIT_BEFORE_UPGRADE);
                     return Ok(());
                 }
@@ -343,7 +343,7 @@ fn needs_entry(setting: &Setting, turn: &TurnContext<'_>) -> bool {
             turn.node.replicated().versions().supports(cluster_version::HARDENED)
         }
         // A stored limit would replace a local one at the next start.
-        _ if setting.is_limit() => {
+        _ if GroupLimit::includes(setting) => {
             !turn.node.raft().membership().is_alone()
                 || group_limit(turn.node.store(), setting).is_some()
         }
