@@ -198,7 +198,10 @@ fn the_redis_keys_of_an_export_stay_out_of_the_reserved_database() {
     for line in ["export {}/lines", "export --keys-only {}/keys", "export --format rdb {}/rdb"] {
         run(&source, &line.replace("{}", &at.to_string()), 0, &[]);
     }
+    run(&source, &format!("backup {at}/backup"), 0, &[]);
     let (target, api) = node(&[]);
+    assert_eq!(api.get("kv/vault").status, 404);
+    run(&target, &format!("recover {at}/backup"), 1, &["reserves database 14"]);
     assert_eq!(api.put("kv/vault", "sealed"), true);
     run(&target, &format!("import {at}/lines"), 1, &["reserves database 14"]);
     run(&target, &format!("import --skip-unsupported {at}/lines"), 0, &["imported 0 pairs"]);

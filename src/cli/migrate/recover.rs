@@ -20,7 +20,7 @@ use kvorum_formats::{Bytes, Name, Problem, Record};
 use kvorum_machine::{directory, set_aside};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::Indexes;
-use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError, serve_consul};
+use kvorum_migrate::target::{self, Capacity, Counts, Mode, Target, TargetError, serve_consul};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
@@ -574,7 +574,12 @@ fn plan(
     if !flags.ignore_memory_max {
         check_memory(&target, &lookups)?;
     }
-    let consul = extras.consul_database.filter(|it| databases.contains(&it.number));
+    let consul = extras.consul_database.filter(|it| databases.remove(&it.number));
+    let reserved =
+        Capacity::of(target.groups()).map_err(|it| failed(TargetError::Call(it)))?.reserved;
+    for database in databases {
+        reserved.check(database).map_err(|problem| Error::Command(problem.to_string().into()))?;
+    }
     Ok((counts, libraries.len() as u64, omitted.indexes, consul))
 }
 

@@ -40,7 +40,11 @@ impl Reserved {
         })
     }
 
-    pub(crate) fn check(self, database: u8) -> Result<(), Problem> {
+    /// Checks that Redis's keys may be stored in a database.
+    ///
+    /// # Errors
+    /// The database is reserved, or could be.
+    pub fn check(self, database: u8) -> Result<(), Problem> {
         match self {
             Reserved::Unknown if database != 0 => Err(Problem::Unreadable(format!(
                 "cannot check whether the target reserves database {database} for Consul's keys, \
