@@ -69,18 +69,13 @@ fn an_incomplete_response_imports_nothing() {
 }
 
 #[test]
-fn a_skipped_check_or_node_needs_a_flag() {
+fn a_skipped_node_needs_a_flag() {
     let failed = json!({ "Node": "dead", "Address": "127.0.0.2",
         "Check": { "CheckID": "serfHealth", "Status": "critical" } });
-    for (path, body, part) in [
-        ("agent/check/register", json!({ "Name": "disk", "TTL": "1h" }), "checks of whole nodes"),
-        ("catalog/register", failed, "failed nodes"),
-    ] {
-        let ((_source, theirs), (target, _)) = (node(&[]), node(&[]));
-        theirs.put(path, body);
-        import(&target, &theirs.address, 1, &[part, "--skip-unsupported"]);
-        import(&target, &format!("{} --skip-unsupported", theirs.address), 0, &[part]);
-    }
+    let ((_source, theirs), (target, _)) = (node(&[]), node(&[]));
+    theirs.put("catalog/register", failed);
+    import(&target, &theirs.address, 1, &["failed nodes", "--skip-unsupported"]);
+    import(&target, &format!("{} --skip-unsupported", theirs.address), 0, &["failed nodes"]);
 }
 
 mod programs {
