@@ -303,6 +303,14 @@ impl Settings {
         })
     }
 
+    /// Returns this process's share of the memory of its container or host.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn physical_share(&self) -> u64 {
+        let members = self.supervised.as_ref().map_or(1, |it| it.members.max(1));
+        self.base.physical_bytes() / u64::from(members)
+    }
+
     /// Returns the eviction policy. A program may have changed [`Config::evict`].
     #[doc(hidden)]
     #[must_use]

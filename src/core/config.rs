@@ -62,6 +62,8 @@ pub struct NodeConfig {
     pub memory_max: Option<u64>,
     /// The pool of which `memory_max` is the part that is available now, if any.
     pub memory_pool: Option<MemoryPool>,
+    /// This process's share of the memory of its container or host.
+    pub physical_bytes: u64,
     /// The policy for evicting keys at the memory limit.
     pub evict: Evict,
     /// The limits and policies of single databases.
@@ -120,6 +122,7 @@ impl NodeConfig {
             quorum_timeout: Duration::from_secs(5),
             memory_max: None,
             memory_pool: None,
+            physical_bytes: u64::MAX,
             evict: Evict::None,
             database_limits: DatabaseLimits::default(),
             history_bytes: HISTORY_BYTES_DEFAULT,

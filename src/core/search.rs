@@ -257,6 +257,13 @@ impl Part {
         let is_info = self.job.is_none();
         let needs_fields = self.job.as_ref().is_some_and(Job::needs_new_fields);
         let progress = indexes.advance(at, STEP_WORK, needs_fields);
+        if let Some(key) = indexes.oversized_key(at).filter(|_| !is_info) {
+            return Err(Error(format!(
+                "OOM the document '{}' needs more memory than this node has for indexing it, so \
+                 the index has paused; split or delete the document, or add memory",
+                shown(key)
+            )));
+        }
         match indexes.pausing_limit(at).filter(|_| !is_info) {
             Some(limit) => return self.await_memory(limit, caller),
             None => self.paused_at_ms = None,

@@ -54,32 +54,37 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Returns the field of a hash, or the matches of a path.
-    pub fn find(&mut self, place: &Place) -> Result<Vec<Datum<'a>>> {
+    /// Returns the field of a hash, or the first `count` matches of a path.
+    pub fn find(&mut self, place: &Place, count: usize) -> Result<Vec<Datum<'a>>> {
         let Some((json, path)) = self.json().zip(place.path.as_ref()) else {
             let field = self.value.hash().and_then(|hash| hash.get(&place.text));
             return Ok(Vec::from_iter(field.map(|field| Datum::Bytes(field.value))));
         };
         let refusal = kvorum_json::Error::Pattern(NO_PATTERNS);
         // A path that repeats no match has fewer than the document has bytes.
-        let (mut found, max) = (Vec::new(), JSON_MATCHES_MAX.max(json.text().len()));
+        let max = JSON_MATCHES_MAX.max(json.text().len());
+        let mut matches = 0;
+        let mut found = Vec::new();
         let patterns: Patterns<'_> = &mut |_, _, _| Err(refusal);
         path.each_match(json, Rules::of(NEWEST), &mut self.work, patterns, &mut |it| {
-            found.push(Datum::Json(it.value));
-            if found.len() > max { Err(kvorum_json::Error::TooManyMatches) } else { Ok(()) }
+            matches += 1;
+            if matches <= count {
+                found.push(Datum::Json(it.value));
+            }
+            if matches > max { Err(kvorum_json::Error::TooManyMatches) } else { Ok(()) }
         })?;
         Ok(found)
     }
 
     /// Like [`find`](Self::find), but the path has a limit of work of its own.
-    pub fn find_for_index(&mut self, place: &Place) -> Result<Vec<Datum<'a>>> {
+    pub fn find_for_index(&mut self, place: &Place, count: usize) -> Result<Vec<Datum<'a>>> {
         *self = Content { earlier_work: self.work(), ..Content::new(self.value) };
-        self.find(place)
+        self.find(place, count)
     }
 
     /// Returns the first value at a place, as a reply has it.
     pub fn load(&mut self, place: &Place) -> Result<Value<'a>> {
-        Ok(self.find(place)?.first().map_or(Value::Missing, |first| first.value()))
+        Ok(self.find(place, 1)?.first().map_or(Value::Missing, |first| first.value()))
     }
 }
 

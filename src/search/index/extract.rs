@@ -22,15 +22,20 @@ pub(super) fn frequency_of(weight: f64) -> u16 {
     (weight as u16).max(1)
 }
 
-/// The most memory for the terms of one document, and the most bytes that its fields may have
-/// together. Every node indexes a stored document again at each start, so none may exhaust it.
-pub(super) const BYTES_MAX: usize = 256 << 20;
+/// The memory with which a document may always be indexed, however little the node has.
+pub const INDEXING_BYTES_MIN: usize = 96 << 20;
 
-/// The memory of a distinct term while it is extracted, without its text.
-const TERM_BYTES: usize = 96;
+/// The most memory with which a document is indexed. It bounds the duration of that step.
+pub const INDEXING_BYTES_MAX: usize = 4 << 30;
 
-/// A field keeps this many values and words beyond the limit, so that tags still find the document.
-const VALUES_MIN: usize = 256;
+/// The peak memory of a distinct term, a number or a vector, here and in the index together.
+const VALUE_BYTES: usize = 256;
+
+/// The peak memory of an occurrence of a word or a stem.
+const TOKEN_BYTES: usize = 16;
+
+/// The texts of the terms and the elements of the vectors take up to this multiple of their fields.
+const FIELD_COPIES: usize = 4;
 
 /// A distinct term of one field.
 pub(super) struct Term {
@@ -64,11 +69,11 @@ pub(super) struct Extract {
     pub bytes: usize,
     /// The hash of the fields so far.
     pub digest: u64,
-    /// The last field that could not be read completely. The document is indexed without the rest.
+    /// The last field whose path could not be evaluated. The document is indexed without it.
     pub skipped: Option<(u16, Error)>,
-    /// The memory at which it stops, and whether it has.
     memory_max: usize,
-    pub is_cut: bool,
+    /// Whether a path has more matches than fit into `memory_max`.
+    lacks_matches: bool,
 }
 
 impl Extract {
@@ -76,30 +81,19 @@ impl Extract {
         Extract { seed, digest: seed, memory_max, ..Extract::default() }
     }
 
-    /// Whether the value or the word at a position of its field is beyond the limit.
+    /// Whether the document needs more than `memory_max`. Its further values are only validated.
     #[inline]
-    fn stops_at(&mut self, field: &Field, position: usize) -> bool {
-        let is_beyond = position >= VALUES_MIN
-            && self.terms.len() * TERM_BYTES
-                + size_of_val(&*self.order)
-                + size_of_val(&*self.numbers)
-                > self.memory_max;
-        if is_beyond {
-            self.cut(field);
-        }
-        is_beyond
-    }
-
-    #[cold]
-    fn cut(&mut self, field: &Field) {
-        self.is_cut = true;
-        let error = "The document needs over 256 MiB to be indexed completely; split it";
-        self.skipped = Some((field.number, error.into()));
+    pub fn is_too_large(&self) -> bool {
+        let values = self.terms.len() + self.numbers.len() + self.vectors.len();
+        let bytes =
+            values * VALUE_BYTES + self.order.len() * TOKEN_BYTES + self.bytes * FIELD_COPIES;
+        bytes > self.memory_max || self.lacks_matches
     }
 
     /// Returns the values of a field that the index needs, and adds them to the digest.
     pub fn read<'a>(&mut self, field: &Field, content: &mut Content<'a>) -> Vec<Datum<'a>> {
-        let found = content.find_for_index(&field.place).unwrap_or_else(|error| {
+        let matches_max = self.memory_max / VALUE_BYTES;
+        let found = content.find_for_index(&field.place, matches_max + 1).unwrap_or_else(|error| {
             self.skipped = Some((field.number, error));
             Vec::new()
         });
@@ -110,13 +104,12 @@ impl Extract {
         if field.has(Flag::NoIndex) && !field.has(Flag::Sortable) {
             return Vec::new();
         }
-        let bytes = found.iter().map(|datum| datum.text().len()).sum::<usize>();
-        if bytes > VALUES_MIN && self.bytes + bytes > BYTES_MAX {
-            self.cut(field);
-            return Vec::new();
+        self.lacks_matches |= found.len() > matches_max;
+        self.bytes += found.iter().map(|datum| datum.text().len()).sum::<usize>();
+        if !self.is_too_large() {
+            self.digest =
+                found.iter().fold(self.digest, |hash, it| xxh3_64_with_seed(it.text(), hash));
         }
-        self.bytes += bytes;
-        self.digest = found.iter().fold(self.digest, |hash, it| xxh3_64_with_seed(it.text(), hash));
         found
     }
 
@@ -127,9 +120,6 @@ impl Extract {
             return found.iter().try_for_each(|datum| self.vector(field, space, *datum));
         }
         for (position, datum) in scalars(&found).enumerate() {
-            if self.stops_at(field, position) {
-                break;
-            }
             let string = match (field.kind, datum) {
                 (FieldKind::Numeric, _) => {
                     self.number(field, Float::new(datum.number()?).0);
@@ -140,7 +130,7 @@ impl Extract {
                 }
                 _ => datum.string()?,
             };
-            if position == 0 && field.has(Flag::Sortable) {
+            if position == 0 && field.has(Flag::Sortable) && !self.is_too_large() {
                 let key = if field.has(Flag::Unnormalized) {
                     string.clone()
                 } else {
@@ -157,12 +147,13 @@ impl Extract {
         let keeps_empty = field.has(Flag::IndexEmpty);
         match field.kind {
             _ if field.has(Flag::NoIndex) => {}
+            FieldKind::Text { .. } | FieldKind::Tag { .. } if self.is_too_large() => {}
             FieldKind::Text { weight, ordinal } => {
                 self.order.push(Token::Value(ordinal));
                 let words = text::words(string).filter(|it| !schema.stopwords.contains(&**it));
                 let empty = (keeps_empty && string.is_empty()).then(|| string.into());
-                for (position, word) in words.chain(empty).enumerate() {
-                    if self.stops_at(field, position) {
+                for word in words.chain(empty) {
+                    if self.is_too_large() {
                         break;
                     }
                     self.later_vectors = 0;
@@ -172,9 +163,8 @@ impl Extract {
             FieldKind::Tag { separator } => {
                 let tags = string.split(|byte| Some(*byte) == separator);
                 let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
-                for (position, tag) in tags.filter(|tag| keeps_empty || !tag.is_empty()).enumerate()
-                {
-                    if self.stops_at(field, position) {
+                for tag in tags.filter(|tag| keeps_empty || !tag.is_empty()) {
+                    if self.is_too_large() {
                         break;
                     }
                     let tag =
@@ -191,7 +181,8 @@ impl Extract {
     }
 
     fn vector(&mut self, field: &Field, space: Space, datum: Datum<'_>) -> Result {
-        self.vectors.extend(datum.vector(space)?.map(|vector| (field.number, vector)));
+        let vector = datum.vector(space)?.filter(|_| !self.is_too_large());
+        self.vectors.extend(vector.map(|vector| (field.number, vector)));
         Ok(())
     }
 
@@ -239,7 +230,9 @@ impl Extract {
     }
 
     fn number(&mut self, field: &Field, value: u64) {
-        self.numbers.push(Cell { slot: Slot::NUMBER.of(field), ordinal: 0, value });
+        if !self.is_too_large() {
+            self.numbers.push(Cell { slot: Slot::NUMBER.of(field), ordinal: 0, value });
+        }
     }
 
     /// Orders the terms by their keys. No term can be added afterwards.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use extract::{Extract, Term};
+pub use extract::{INDEXING_BYTES_MAX, INDEXING_BYTES_MIN};
 use hashbrown::HashTable;
 use kvorum_collections::{CollectionRef, prefetch};
 pub use order::Token;
@@ -282,7 +283,7 @@ impl Index {
         let mut content = Content::new(value);
         for field in &self.schema.fields[self.former_schema.fields.len()..] {
             if field.has(Flag::IndexMissing)
-                || !content.find_for_index(&field.place).ok()?.is_empty()
+                || !content.find_for_index(&field.place, 1).ok()?.is_empty()
             {
                 return None;
             }
@@ -370,8 +371,8 @@ impl Index {
         self.change_count += 1;
     }
 
-    /// Adds or replaces a document. It is left out if it has an invalid field, or would take the
-    /// index beyond `bytes_max`.
+    /// Adds or replaces a document. It is left out if it has an invalid field, would take the
+    /// index beyond `bytes_max`, or needs more than `memory_max` while it is indexed.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -379,6 +380,7 @@ impl Index {
         deadline: Option<u64>,
         value: CollectionRef<'_>,
         bytes_max: Option<usize>,
+        memory_max: usize,
     ) -> Put {
         let (id, (passes, tested)) = (self.id(key), self.schema.test_filter(key, value));
         if !passes {
@@ -388,18 +390,18 @@ impl Index {
             };
         }
         if let Some(id) = id
-            && let Some(work) = self.check_unchanged(id, value)
+            && let Some(work) = self.check_unchanged(id, value, memory_max)
         {
             self.renew(id, version, deadline);
             return Put { work: tested + work, lacks_memory: false };
         }
         let work = tested + id.map_or(1, |id| self.remove_id(id));
         let free = bytes_max.map_or(usize::MAX, |max| max.saturating_sub(self.bytes()));
-        let memory_max = free.clamp(extract::BYTES_MAX / 8, extract::BYTES_MAX);
+        let memory_max = memory_max.min(free.max(INDEXING_BYTES_MIN));
         let (mut extract, extraction, failure) =
             extract(&self.schema, self.seed, memory_max, value);
         let work = work + extraction;
-        if extract.is_cut && memory_max < extract::BYTES_MAX {
+        if failure.is_none() && extract.is_too_large() {
             return Put { work, lacks_memory: true };
         }
         let is_invalid = failure.is_some();
@@ -424,13 +426,19 @@ impl Index {
     }
 
     /// Returns the work of the comparison if a value has the same indexed fields as a document.
-    fn check_unchanged(&self, id: u32, value: CollectionRef<'_>) -> Option<usize> {
+    fn check_unchanged(
+        &self,
+        id: u32,
+        value: CollectionRef<'_>,
+        memory_max: usize,
+    ) -> Option<usize> {
         let former = *self.digests.get(&id)?;
-        let (mut extract, mut content) = (Extract::new(self.seed, 0), Content::new(value));
+        let (mut extract, mut content) = (Extract::new(self.seed, memory_max), Content::new(value));
         for field in &self.schema.fields {
             extract.read(field, &mut content);
         }
-        (extract.digest == former).then(|| 2 + (extract.bytes + content.work()) / 512)
+        let is_unchanged = extract.digest == former && !extract.is_too_large();
+        is_unchanged.then(|| 2 + (extract.bytes + content.work()) / 512)
     }
 
     /// Changes only the version and the expiry time of a document.
@@ -588,7 +596,7 @@ fn extract(
 /// Whether an index would have a document. Also returns the work, as [`Put`] counts it.
 pub fn is_indexable(schema: &Schema, key: &[u8], value: CollectionRef<'_>) -> (bool, usize) {
     let (passes, tested) = schema.test_filter(key, value);
-    let (_, work, failure) = extract(schema, 0, extract::BYTES_MAX / 8, value);
+    let (_, work, failure) = extract(schema, 0, INDEXING_BYTES_MIN, value);
     (passes && failure.is_none(), tested + work)
 }
 
@@ -605,7 +613,8 @@ mod tests {
         let value = CollectionRef::Packed(Kind::Json, br#"{"t":"cats cats dog","g":"x","n":1}"#);
         for key in [b"a", b"b", b"c"] {
             let changes = index.change_count;
-            let needed = (0..).find(|max| !index.put(key, 1, None, value, Some(*max)).lacks_memory);
+            let mut put = |max| index.put(key, 1, None, value, Some(max), INDEXING_BYTES_MIN);
+            let needed = (0..).find(|max| !put(*max).lacks_memory);
             assert_eq!((needed, index.change_count), (Some(index.bytes()), changes + 1));
         }
     }

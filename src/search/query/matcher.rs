@@ -47,7 +47,7 @@ impl<'a> Matcher<'a> {
         }
         self.spend(probe.vector.bytes() / 16)?;
         let place = &index.schema().fields[usize::from(probe.field)].place;
-        let datum = *self.content.as_mut()?.find(place).ok()?.first()?;
+        let datum = *self.content.as_mut()?.find(place, 1).ok()?.first()?;
         Some(distance(&datum.vector(probe.space).ok()??))
     }
 

@@ -323,6 +323,7 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),
         memory_max: config.memory_bytes_max,
+        physical_bytes: settings.physical_share(),
         evict: settings.eviction_policy(),
         history_bytes: config.history_bytes,
         history_ms: config.history_ms,

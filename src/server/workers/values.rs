@@ -32,11 +32,9 @@ pub struct ValueHost {
 
 impl ValueHost {
     pub fn new(settings: &Settings) -> Arc<ValueHost> {
-        let members = settings.supervised.as_ref().map_or(1, |it| it.members.max(1));
-        let share = settings.base.physical_bytes() / u64::from(members);
         Arc::new(ValueHost {
             is_supervised: settings.supervised.is_some(),
-            emergency_bytes: (share / 2).try_into().unwrap_or(usize::MAX),
+            emergency_bytes: (settings.physical_share() / 2).try_into().unwrap_or(usize::MAX),
             data_directory: settings.base.data.clone(),
             ..ValueHost::default()
         })

@@ -56,11 +56,14 @@ impl Driver for Cache {
 impl Cache {
     /// Starts a node that evicts from one database.
     fn new(database: u8) -> Cache {
-        let config = NodeConfig {
+        Cache::with(NodeConfig {
             memory_max: Some(LIMIT as u64),
             database_limits: format!("{database}=lru").parse().unwrap(),
             ..lone_config()
-        };
+        })
+    }
+
+    fn with(config: NodeConfig) -> Cache {
         let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
         let mut cache = Cache {
             node: start(config, &[]),
@@ -195,6 +198,28 @@ fn a_write_to_a_full_cache_does_not_wait_for_a_whole_backlog() {
             "{}",
             cache.found
         );
+    }
+}
+
+#[test]
+fn a_document_is_indexed_within_the_physical_memory_and_the_limit() {
+    for (physical_mib, limit_mib, reply) in [
+        (1024, None, "*1 :1"),
+        (256, None, "-OOM the document 'k'"),
+        (1024, Some(128), "-OOM the document 'k'"),
+    ] {
+        let physical_bytes = physical_mib << 20;
+        let memory_max = limit_mib.map(|mib| mib << 20);
+        let mut cache = Cache::with(NodeConfig { physical_bytes, memory_max, ..lone_config() });
+        // The estimate for this is 160 MiB.
+        let fields = String::from_iter((0..40).map(|number| format!("g AS g{number} TAG ")));
+        cache.write(0, &format!("HSET k g {}", "x".repeat(1 << 20)));
+        cache.write(0, &format!("FT.CREATE i SCHEMA {fields}"));
+        cache.start_search();
+        while cache.search.is_some() {
+            cache.turn();
+        }
+        assert!(cache.found.starts_with(reply), "{physical_mib} {limit_mib:?}: {}", cache.found);
     }
 }
 

@@ -1,7 +1,9 @@
 //! Bad input, limits, and the bounds of a step.
 
 use kvorum::core::search::{Caller, Progress};
-use kvorum::core::state::store::search::{ExceededLimit, Indexing, maintain_indexes};
+use kvorum::core::state::store::search::{
+    ExceededLimit, Indexing, maintain_indexes, set_indexing_bytes,
+};
 use std::ops::Range;
 
 use super::{FULL, Node, search};
@@ -158,15 +160,33 @@ mod long {
     }
 
     #[test]
-    fn a_document_that_would_exhaust_the_memory_is_found_by_its_first_words_and_tags() {
+    fn a_document_that_would_exhaust_the_memory_fails_searches_until_it_changes() {
         let mut node = Node::new();
-        node.write("FT.CREATE i SCHEMA t TEXT NOSTEM g TAG");
-        let text = String::from_iter((0..3_000_000).map(|number| format!("w{number} ")));
-        node.write(&format!("HSET k t `{text}` g x"));
-        for (query, found) in [("w7", "*2 :1 k"), ("@g:{x}", "*2 :1 k"), ("w2999999", "*1 :0")] {
-            assert_eq!(node.ask(&format!("FT.SEARCH i {query} NOCONTENT")), found, "{query}");
+        let copies = numbered("t AS t# TEXT ", 0..128);
+        node.write(&format!("FT.CREATE i SCHEMA {copies} n NUMERIC"));
+        node.write("HSET small t x");
+        let large = format!("HSET large t {}", "x".repeat(1 << 20));
+        for (repair, found) in
+            [("HSET large t x", "*1 :2"), ("DEL large", "*1 :1"), ("HSET large n invalid", "*1 :1")]
+        {
+            node.write(&large);
+            assert!(maintain_within(&mut node, u64::MAX) < 1 << 20);
+            assert_error(&node.ask("FT.SEARCH i x"), "OOM the document 'large'");
+            assert!(node.ask("FT.INFO i").contains("indexing :1"));
+            node.write(repair);
+            assert_eq!(node.ask("FT.SEARCH i x LIMIT 0 0"), found, "{repair}");
         }
-        assert!(node.ask("FT.INFO i").contains("split it"));
+    }
+
+    #[test]
+    fn an_oversized_document_is_indexed_whole_once_the_node_has_the_memory() {
+        let mut node = Node::new();
+        node.write("FT.CREATE i ON JSON SCHEMA $.g[*] AS g TAG");
+        node.write(&format!(r#"JSON.SET k $ {{"g":[{}"last"]}}"#, "true,".repeat(400_000)));
+        assert_error(&node.ask("FT.SEARCH i @g:{last}"), "OOM the document 'k'");
+        set_indexing_bytes(&mut node.replica.state.store, 1 << 30);
+        maintain_within(&mut node, u64::MAX);
+        assert_eq!(node.ask("FT.SEARCH i @g:{last} NOCONTENT"), "*2 :1 k");
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn run(input: &[u8]) -> Result {
             _ => Value::Hash(hash),
         };
         documents.0.insert(key, value);
-        index.put(key, version, None, documents.get(key).unwrap(), None);
+        index.put(key, version, None, documents.get(key).unwrap(), None, usize::MAX);
         // The plan finds the first documents, and the others are changes.
         if version >= 2 {
             job.step(&index, &documents)?;

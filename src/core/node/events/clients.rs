@@ -41,6 +41,8 @@ impl<'a> ClientEvents<'a> {
     pub fn search(self, search: &mut Search, caller: Caller<'_>) -> Progress {
         let replicated = &mut self.0.replicated;
         if replicated.is_readable() {
+            // The step may be the first to build a new index.
+            replicated.limit_documents();
             search.step(&mut replicated.state, caller)
         } else {
             search.wait(caller)

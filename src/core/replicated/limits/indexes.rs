@@ -10,8 +10,9 @@ use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{Command, Op};
 use kvorum_state::settings::record;
 use kvorum_state::store::search::{
-    ExceededLimit, Indexing, maintain_indexes, set_headroom, settle_backlog,
+    ExceededLimit, Indexing, maintain_indexes, set_headroom, set_indexing_bytes, settle_backlog,
 };
+use kvorum_state::store::tier::Tier;
 
 use super::{Gauge, Gauges, Resource};
 use crate::replicated::ReplicatedState;
@@ -119,6 +120,16 @@ impl<'a> Gauges<'a> {
         free.min().map_or(u64::MAX, |bytes| bytes / INDEX_FACTOR)
     }
 
+    /// Returns the memory with which one document may be indexed: half of the physical memory that
+    /// the data leaves free, but no more than a memory limit.
+    fn indexing_bytes(self) -> u64 {
+        let ReplicatedState { config, state, .. } = self.0;
+        let used = Tier::of(&state.store).map_or(state.bytes(), Tier::resident_bytes);
+        let free = config.physical_bytes.saturating_sub(used as u64);
+        let limits = self.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
+        limits.fold(free / 2, u64::min)
+    }
+
     /// Returns the limit at which the indexes pause, if any.
     fn exceeded_limit(self) -> Option<ExceededLimit> {
         let gauge =
@@ -142,10 +153,17 @@ impl ReplicatedState {
     /// Does a turn's work on the search indexes.
     #[inline(never)]
     pub(crate) fn maintain_indexes(&mut self) {
+        self.limit_documents();
         let limit = self.gauges().exceeded_limit();
         maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
         self.track_index_builds();
         self.record_index_bytes();
+    }
+
+    /// Updates the memory with which one document may be indexed.
+    pub(crate) fn limit_documents(&mut self) {
+        let bytes = self.gauges().indexing_bytes();
+        set_indexing_bytes(&mut self.state.store, bytes);
     }
 
     /// Notes the end of a turn's searches; see [`settle_backlog`].

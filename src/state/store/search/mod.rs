@@ -45,6 +45,8 @@ pub(super) struct Indexes {
     /// The index that gets the next background work.
     cursor: usize,
     exceeded_limit: Option<ExceededLimit>,
+    /// The memory that the node has for indexing one document.
+    indexing_bytes: usize,
     pub(super) bytes: usize,
     /// The keys that the current entry has marked.
     marked: Vec<Box<[u8]>>,
@@ -166,7 +168,10 @@ impl Indexes {
     fn limit_growth(&mut self) {
         let share = || INDEX_RESERVE_BYTES.min(TOTAL_RESERVE_BYTES / self.all.len().max(1));
         let reserve = self.exceeded_limit.is_some().then(share);
-        self.all.iter_mut().for_each(|index| index.limit_growth(reserve));
+        for index in &mut self.all {
+            index.limit_growth(reserve);
+            index.limit_documents(self.indexing_bytes);
+        }
     }
 
     /// Works on one index, and counts the change of its memory.
@@ -276,6 +281,14 @@ pub fn settle_backlog(store: &mut Store) {
 pub fn set_headroom(store: &mut Store, bytes: u64) {
     let all = store.search.iter_mut().flat_map(|it| &mut it.all);
     all.for_each(|index| index.headroom_bytes = bytes.try_into().unwrap_or(usize::MAX));
+}
+
+/// Sets the memory with which one document may be indexed. It applies to new indexes at once, and
+/// to the others from the next [`maintain_indexes`].
+pub fn set_indexing_bytes(store: &mut Store, bytes: u64) {
+    if let Some(indexes) = &mut store.search {
+        indexes.indexing_bytes = bytes.try_into().unwrap_or(usize::MAX);
+    }
 }
 
 /// A view of the pending work and the memory of a store's indexes.

@@ -53,6 +53,12 @@ impl IndexReader<'_> {
         self.indexes.exceeded_limit.filter(|_| self.indexes.all[at].is_paused())
     }
 
+    /// Returns the key of a document that is too large for this node, and has paused an index.
+    #[must_use]
+    pub fn oversized_key(&self, at: usize) -> Option<&[u8]> {
+        self.indexes.all[at].oversized_key()
+    }
+
     /// Returns the number of open cursors of all indexes.
     #[must_use]
     pub fn cursor_count(&self) -> usize {

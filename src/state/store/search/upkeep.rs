@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use kvorum_collections::CollectionRef;
 use kvorum_crash::inject_bug;
-use kvorum_search::{Definition, Index, Progress, Put, Schema, Source};
+use kvorum_search::{
+    Definition, INDEXING_BYTES_MAX, INDEXING_BYTES_MIN, Index, Progress, Put, Schema, Source,
+};
 
 use super::IndexStatus;
 use crate::store::tier::{self, Waiter};
@@ -130,6 +132,10 @@ pub(super) struct Maintained {
     /// The size below which the deferred documents are tried again, although the limit is still
     /// exceeded. A retry after each deletion would be too expensive.
     retry_bytes: usize,
+    /// The memory with which one document may be indexed.
+    indexing_bytes: usize,
+    /// The last document that has needed more than `indexing_bytes`, and their value then.
+    oversized: Option<(Box<[u8]>, usize)>,
     /// Whether the work of this turn has stopped for cold values or for memory.
     pub(super) is_waiting: bool,
     /// Whether the last written keys have freed memory, for example as shortened documents.
@@ -154,6 +160,8 @@ impl Maintained {
             read_keys: 0,
             bytes_max: None,
             retry_bytes: 0,
+            indexing_bytes: INDEXING_BYTES_MIN,
+            oversized: None,
             is_waiting: false,
             is_shrinking: false,
             grown_bytes: 0,
@@ -198,9 +206,21 @@ impl Maintained {
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.bytes_max.is_some()
-            && !self.pending.deferred.is_empty()
-            && self.index.bytes() >= self.retry_bytes
+        let is_full = self.bytes_max.is_some() && self.index.bytes() >= self.retry_bytes;
+        !self.pending.deferred.is_empty() && (is_full || self.oversized_key().is_some())
+    }
+
+    /// Returns a document that is too large for this node. It pauses the index until it changes, or
+    /// until the node has notably more memory for it.
+    pub(super) fn oversized_key(&self) -> Option<&[u8]> {
+        let (key, bytes) = self.oversized.as_ref()?;
+        let may_fit = self.indexing_bytes > bytes + bytes / 8;
+        (!may_fit && self.pending.deferred.contains(key)).then_some(key)
+    }
+
+    /// Sets the memory with which one document may be indexed.
+    pub(super) fn limit_documents(&mut self, bytes: usize) {
+        self.indexing_bytes = bytes.clamp(INDEXING_BYTES_MIN, INDEXING_BYTES_MAX);
     }
 
     /// Limits the growth from now on, unless it is limited already. `None` removes the limit.
@@ -373,15 +393,20 @@ impl Maintained {
         }
         let (key, before) = (set.pop_first()?, self.index.bytes());
         self.read_keys += 1;
+        self.oversized.take_if(|(oversized, _)| *oversized == key);
         let Put { work, lacks_memory } = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
                 let deadline = item.deadline().map(|it| it.0);
-                self.index.put(&key, item.version().0, deadline, value, self.bytes_max)
+                let version = item.version().0;
+                self.index.put(&key, version, deadline, value, self.bytes_max, self.indexing_bytes)
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
         inject_bug!(self, DefersIndexedDocument, lacks_memory = self.index.contains(&key));
         if lacks_memory {
+            if self.bytes_max.is_none() {
+                self.oversized = Some((key.clone(), self.indexing_bytes));
+            }
             self.pending.deferred.insert(key);
             self.retry_bytes = self.index.bytes() / 8 * 7;
             return Some(work);
