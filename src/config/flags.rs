@@ -93,6 +93,10 @@ pub struct SettingFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub tls_cert_login: Option<String>,
 
+    /// The oldest version of TLS that clients may use [default: 1.2]
+    #[arg(long, value_name = "1.2|1.3", help_heading = "Security")]
+    pub tls_min_version: Option<String>,
+
     /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
     /// disk, so that the data can grow up to --memory-max [default: none]
     #[arg(
@@ -220,7 +224,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             bootstrap_majority hold_cluster_version report_role sentinel_anonymous
             transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max
-            protected_mode tls_cert_login dns_anonymous
+            protected_mode tls_cert_login tls_min_version dns_anonymous
             groups voters zone leader_zone repair_after
             machine_secret_file machine_group machine_members machine_adopted machine_peers
             memcached_listen memcached_database

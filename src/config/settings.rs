@@ -39,6 +39,8 @@ pub struct Settings {
     pub protected_mode: Option<bool>,
     /// Whether a client certificate authenticates the user of the same name.
     pub tls_cert_login: bool,
+    /// Whether clients with TLS 1.2 are refused.
+    pub requires_tls13: bool,
     /// The duration of the read lease, if there is one.
     pub read_lease: Option<Duration>,
     /// The settings for Redis clients.
@@ -286,6 +288,7 @@ impl Settings {
                 .unwrap_or(ARCHIVE_INTERVAL_DEFAULT),
             protected_mode: given(raw, "protected_mode", value::boolean)?,
             tls_cert_login: given(raw, "tls_cert_login", value::boolean)?.unwrap_or(true),
+            requires_tls13: given(raw, "tls_min_version", value::is_tls13)?.unwrap_or(false),
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
             database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
             exact_policy: given(raw, "evict", value::evict)?.unwrap_or_default(),
@@ -343,6 +346,7 @@ impl From<Config> for Settings {
             bootstrap_majority: false,
             protected_mode: None,
             tls_cert_login: true,
+            requires_tls13: false,
             read_lease: None,
             redis,
             etcd,

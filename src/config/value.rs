@@ -142,6 +142,14 @@ pub(super) fn follower_writes(word: &str) -> Result<FollowerWrites, String> {
     }
 }
 
+pub(super) fn is_tls13(word: &str) -> Result<bool, String> {
+    match word {
+        "1.2" => Ok(false),
+        "1.3" => Ok(true),
+        _ => Err("'1.2' or '1.3'".into()),
+    }
+}
+
 pub(super) fn log_format(word: &str) -> Result<LogFormat, String> {
     match word.to_ascii_lowercase().as_str() {
         "text" => Ok(LogFormat::Text),

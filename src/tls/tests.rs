@@ -42,7 +42,8 @@ impl Files {
     fn server(&self, requires_client_certificate: bool) -> Session {
         let authority = Some(self.path("ca.crt"));
         let identity = self.identity("node");
-        let files = ServerFiles { identity, authority, requires_client_certificate };
+        let files =
+            ServerFiles { identity, authority, requires_client_certificate, requires_tls13: false };
         Session::server(&files.load().unwrap().0).unwrap()
     }
 
@@ -271,8 +272,12 @@ fn an_error_names_the_invalid_file() {
     ] {
         let identity = Identity { certificate: files.path(certificate), key: files.path(key) };
         let authority = Some(files.path(authority));
-        let files_of_server =
-            ServerFiles { identity, authority, requires_client_certificate: true };
+        let files_of_server = ServerFiles {
+            identity,
+            authority,
+            requires_client_certificate: true,
+            requires_tls13: false,
+        };
         let error = files_of_server.load().unwrap_err().to_string();
         let expected = format!("{}: ", files.path(named).display());
         assert!(error.starts_with(&expected) && error.contains(words), "{error}");

@@ -182,7 +182,13 @@ fn tls_is_required_and_keeps_its_client_certificates() {
          tls_cert_login = false"
     );
     check(&format!("{tls}; tls-ca-cert-dir d; tls-key-file-pass hunter2"), &mutual, "decrypt");
-    check("tls-cert-file c; tls-protocols TLSv1.3", "", "always accepts TLS 1.2");
+    check("tls-cert-file c; tls-protocols TLSv1.3", "", "TLS is off");
+    let with_protocols = |list| format!("{tls}; tls-auth-clients no; tls-protocols {list}");
+    let newest = format!("{settings}; tls_min_version = '1.3'");
+    check(&with_protocols("'TLSv1.2 tlsv1.3'"), settings, "");
+    check(&with_protocols("TLSv1.2"), settings, "always accepts TLS 1.3");
+    check(&with_protocols("'TLSv1.1 TLSv1.3'"), &newest, "never TLS 1.0 or 1.1");
+    Files::new(with_protocols("TLS1.3").replace("; ", "\n")).assert_refused("expected some of");
 
     let certificates = Certificates::new();
     let files = Files::new(format!(
@@ -206,6 +212,24 @@ fn tls_is_required_and_keeps_its_client_certificates() {
     };
     assert!(succeeds("ada on >secret ~* +@all") && succeeds("default nocommands"));
     assert!(!succeeds("default on"), "a certificate only opens the connection");
+}
+
+#[test]
+fn a_version_of_tls_that_redis_refuses_stays_refused() {
+    let certificates = Certificates::new();
+    let files = Files::new(format!(
+        "dir {}\nport 0\ntls-port 6379\ntls-cert-file node.crt\ntls-key-file node.key\n\
+         tls-auth-clients no\ntls-protocols TLSv1.3",
+        certificates.word("")
+    ));
+    files.convert();
+    let server = files.serve(&[]);
+    let is_served = |version| {
+        let mut client = Command::new("openssl");
+        client.args(["s_client", "-quiet", version, "-connect", server.address()]);
+        client.run_with_input("PING\nQUIT\n").stdout.starts_with(b"PONG")
+    };
+    assert_eq!(["-tls1_2", "-tls1_3"].map(is_served), [false, true]);
 }
 
 #[test]

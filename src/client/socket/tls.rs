@@ -151,7 +151,12 @@ mod tests {
             fs::write(path(name), text).unwrap();
         }
         let identity = Identity { certificate: path("crt"), key: path("key") };
-        let files = ServerFiles { identity, authority: None, requires_client_certificate: false };
+        let files = ServerFiles {
+            identity,
+            authority: None,
+            requires_client_certificate: false,
+            requires_tls13: false,
+        };
         let config = files.load().unwrap().0;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let place = listener.local_addr().unwrap();

@@ -153,8 +153,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
         "tls-cluster=no tls-replication=no",
     ),
     (
-        "kvorum always accepts TLS 1.2 and 1.3, with a fixed list of AEAD ciphers",
-        "tls-ciphers= tls-ciphersuites= tls-dh-params-file= tls-protocols=",
+        "kvorum has a fixed list of AEAD ciphers",
+        "tls-ciphers= tls-ciphersuites= tls-dh-params-file=",
     ),
     ("kvorum does not close idle connections", "timeout=0"),
     (

@@ -15,7 +15,7 @@ const CA_FILE: &str = "/etc/kvorum/ca.crt";
 
 /// The TLS directives that [`convert_tls`] reads.
 pub(super) const TLS_DIRECTIVES: &str = "tls-cert-file tls-key-file tls-key-file-pass \
-    tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-auth-clients-user";
+    tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-auth-clients-user tls-protocols";
 
 /// One address of `bind`.
 #[derive(Clone, PartialEq, Eq)]
@@ -194,6 +194,9 @@ fn convert_tls(
     if let Some(password) = directives.take_set("tls-key-file-pass") {
         conversion.differs(&password, "decrypt the key with `openssl pkey -in KEY -out KEY.pem`");
     }
+    if let Some(protocols) = directives.take_set("tls-protocols") {
+        convert_tls_versions(&protocols, conversion)?;
+    }
     let [file, directory, by_name] =
         ["tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients-user"]
             .map(|name| directives.take_set(name));
@@ -222,6 +225,24 @@ fn convert_tls(
     }
     if !by_name.is_some_and(|it| it.bytes().is_ok_and(|field| field.eq_ignore_ascii_case(b"cn"))) {
         conversion.set("tls_cert_login", false);
+    }
+    Ok(())
+}
+
+fn convert_tls_versions(
+    protocols: &Directive,
+    conversion: &mut Conversion,
+) -> Result<(), ConvertError> {
+    let text = protocols.text()?.to_ascii_lowercase();
+    let listed = Vec::from_iter(text.split_ascii_whitespace());
+    if !listed.iter().all(|it| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(it)) {
+        return Err(protocols.error("expected some of TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3"));
+    }
+    if !listed.contains(&"tlsv1.2") {
+        conversion.set("tls_min_version", "1.3");
+    }
+    if !listed.contains(&"tlsv1.3") || listed.iter().any(|it| *it < "tlsv1.2") {
+        conversion.differs(protocols, "kvorum always accepts TLS 1.3, and never TLS 1.0 or 1.1");
     }
     Ok(())
 }

@@ -385,7 +385,7 @@ impl Credentials {
         let machine_password = machine.transpose().map_err(ServeError::Secret)?;
         let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
         let cluster_secret = secret.map_err(ServeError::Secret)?;
-        let mut certificates = Certificates::new(config);
+        let mut certificates = Certificates::new(settings);
         let tls = certificates.as_mut().map(Certificates::load).transpose();
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
         let password = match &config.password_file {

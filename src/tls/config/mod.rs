@@ -11,7 +11,8 @@ use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ConfigBuilder, DEFAULT_VERSIONS, ServerConfig};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -54,6 +55,8 @@ pub struct ServerFiles {
     pub authority: Option<PathBuf>,
     /// Whether clients must present a certificate.
     pub requires_client_certificate: bool,
+    /// Whether TLS 1.2 is refused.
+    pub requires_tls13: bool,
 }
 
 /// The TLS files of a client.
@@ -71,9 +74,10 @@ impl ServerFiles {
     /// # Errors
     /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<(Arc<ServerConfig>, Validity), FileError> {
+        let versions: &[_] = if self.requires_tls13 { &[&TLS13] } else { DEFAULT_VERSIONS };
         let builder = ServerConfig::builder_with_provider(provider());
         let builder =
-            builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
+            builder.with_protocol_versions(versions).expect("ring supports TLS 1.2 and 1.3");
         let builder = match &self.authority {
             None => builder.with_no_client_auth(),
             Some(authority) => {

@@ -157,7 +157,12 @@ fn https_verifies_the_certificate_unless_the_check_skips_that() {
     ] {
         let identity =
             Identity { certificate: files.path("node.crt"), key: files.path("node.key") };
-        let files = ServerFiles { identity, authority: None, requires_client_certificate: false };
+        let files = ServerFiles {
+            identity,
+            authority: None,
+            requires_client_certificate: false,
+            requires_tls13: false,
+        };
         let (app, session) = (Application::start(), Session::server(&files.load().unwrap().0));
         (check["HTTP"], check["Interval"]) =
             (app.url().replace("http", "https").into(), "1h".into());
