@@ -19,6 +19,7 @@ use kvorum_state::store::tier::{self, Tier, Tiering};
 
 use crate::raft::{DirtyFlag, EntryId, LogEnd, LogStart, Terms};
 use crate::requests::authorization::UndecidedUsers;
+use crate::shards::Gap;
 use crate::snapshot::SnapshotHead;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
@@ -41,6 +42,8 @@ pub struct Recovery {
     pub flag: DirtyFlag,
     /// Whether the files are a copy that may lack entries.
     pub(super) is_copy: bool,
+    /// The last gap that was applied.
+    pub(super) last_gap: Option<Gap>,
     /// The node that owns the log.
     own: Option<NodeId>,
     /// Member lists by entry index: the last one known to be committed, and all later ones.
@@ -91,6 +94,7 @@ impl Recovery {
             voted_for: None,
             flag: DirtyFlag::default(),
             is_copy: false,
+            last_gap: None,
             own: None,
             lists: Vec::new(),
             was_always_alone: true,
@@ -133,6 +137,7 @@ impl Recovery {
             voted_for: None,
             flag: DirtyFlag::default(),
             is_copy: false,
+            last_gap: None,
             own: None,
             lists: vec![(members_index, members)],
             was_always_alone: false,
@@ -278,6 +283,9 @@ impl Recovery {
                 ControlFlow::Continue(())
             },
         );
+        if bytes.len() == batch::BATCH_HEADER_BYTES {
+            self.last_gap = Some((header.term, first..header.last_index()));
+        }
         // A gap has no entry that would do this.
         self.state.store.clock.advance(header.last_index(), header.log_time);
         tier::catch_up(&mut self.state.store);

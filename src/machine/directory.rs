@@ -35,8 +35,9 @@ const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 20] = [
+const NODE_FILES: [&str; 21] = [
     "archive.json",
+    "copied",
     dirty_flag::NAMES[0],
     dirty_flag::NAMES[1],
     dirty_flag::NAMES[2],

@@ -52,7 +52,7 @@ impl Node {
             let term = batch.header().term;
             self.replicated.follow(&batch, index, offset);
             if batch.is_gap() {
-                self.shards.note_gap(term, index..batch.header().last_index());
+                self.shards.note_gap(&(term, index..batch.header().last_index()));
                 self.replicated.state.store.clock.advance(batch.header().last_index(), time);
                 self.replicated.raft.log_mut().pass_gap(batch.header().last_index());
                 continue;

@@ -36,6 +36,9 @@ impl Probe {
         if replicated.raft.health().conditions().has(Condition::Outdated) {
             shards.confirm_outdated(replicated);
         }
+        if replicated.raft.has_applied_first_commit() {
+            shards.note_caught_up();
+        }
         limits::update(replicated);
         for resource in Resource::ALL {
             let is_full = is_full(replicated, resource);

@@ -114,9 +114,7 @@ impl Node {
             probe: health::Probe::default(),
             replicated: ReplicatedState::new(config, raft, recovery.state, recovered_version),
         };
-        if recovery.is_copy {
-            node.shards.note_copy(term);
-        }
+        node.shards.note_start(recovery.is_copy.then_some(term), recovery.last_gap);
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
         if node.raft().log().claim().index == LogIndex(0) && !node.config().joins {
             node.bootstrap();

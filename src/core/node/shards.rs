@@ -5,7 +5,7 @@ use kvorum_protocol::{ClusterId, LogIndex};
 use kvorum_state::store::extension::StatusExtension;
 
 use crate::node::Node;
-use crate::shards::{Evidence, Rejection, Trust};
+use crate::shards::{Copied, Evidence, Rejection, Trust};
 use crate::time::{Instant, Now};
 
 impl Node {
@@ -44,6 +44,17 @@ impl Node {
     #[must_use]
     pub fn evidence(&self) -> Option<&Evidence> {
         self.shards.evidence(&self.replicated)
+    }
+
+    /// Returns the record that this node of the root has started from a copy.
+    #[must_use]
+    pub fn copied(&self) -> Option<&Copied> {
+        self.shards.copied(&self.replicated)
+    }
+
+    /// Takes over that record from an earlier process.
+    pub fn restore_copied(&mut self, copied: Copied) {
+        self.shards.restore_copied(copied);
     }
 
     /// Makes this node serve no key until it is sharded.

@@ -17,6 +17,7 @@
 mod admission;
 mod announcer;
 mod audience;
+mod copied;
 mod copier;
 mod evidence;
 mod mover;
@@ -56,6 +57,8 @@ use crate::time::{Instant, Now};
 pub use crate::output::{Lane, StepRequest};
 pub use crate::refusal::Unread;
 pub(crate) use admission::envelope_of;
+pub use copied::Copied;
+pub(crate) use copied::Gap;
 pub use evidence::Evidence;
 pub use kvorum_state::shards::items::encode_backup_item;
 pub use kvorum_state::store::extension::{

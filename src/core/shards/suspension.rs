@@ -9,7 +9,6 @@
 //! It lacks the store's secret and cannot authenticate them, so a node with data ignores them.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::generation;
@@ -18,6 +17,7 @@ use kvorum_protocol::{LogIndex, NodeId, Term};
 use kvorum_state::store::extension::is_complete;
 use kvorum_state::store::{SlotState, Store};
 
+use super::copied::{Copied, Gap};
 use super::evidence::{Denial, Evidence};
 use super::reconcile::owners;
 use crate::conditions::Condition;
@@ -90,10 +90,10 @@ pub(super) struct Findings {
     /// The term in which this node was the root's leader without the users of another group. Its
     /// log may pass their index later.
     short_in: Option<Term>,
-    /// The term of this node's files, if they are a copy and its log has had no gap since.
-    copied_in: Option<Term>,
-    /// The indexes of that gap, whose entries no copy had. Another group may have their users.
-    lost_entries: Range<u64>,
+    /// Present if this node's files were a copy, unless a leader has had all entries.
+    copied: Option<Copied>,
+    /// The last gap in the log that the start has replayed.
+    replayed_gap: Option<Gap>,
     /// This node is not sharded, but a store expects one of its groups here.
     is_lost: bool,
     /// This node was started for a group of a store, so it serves no key while it is not sharded.
@@ -202,16 +202,37 @@ impl Shards {
         }
     }
 
-    /// Reports that this node's files are a copy from a term.
-    pub(crate) fn note_copy(&mut self, term: Term) {
-        self.findings.copied_in = Some(term);
+    /// Reports the term of this node's files if they are a copy, and the last gap in their log.
+    pub(crate) fn note_start(&mut self, copied_in: Option<Term>, replayed_gap: Option<Gap>) {
+        self.findings.copied = copied_in.map(Copied::in_term);
+        self.findings.replayed_gap = replayed_gap;
     }
 
-    /// Reports that the log skips indexes in a term.
-    pub(crate) fn note_gap(&mut self, term: Term, skipped: Range<LogIndex>) {
-        if self.findings.copied_in.take_if(|copied| *copied < term).is_some() {
-            self.findings.lost_entries = skipped.start.0..skipped.end.0;
+    /// Takes over the record of an earlier process, which may have ended before it stored the gap.
+    /// The record does not apply to files that were copied into the directory since.
+    pub(crate) fn restore_copied(&mut self, mut copied: Copied) {
+        if let Some(gap) = &self.findings.replayed_gap {
+            copied.note_gap(gap);
         }
+        self.findings.copied.get_or_insert(copied);
+    }
+
+    /// Reports that the log skips indexes.
+    pub(crate) fn note_gap(&mut self, gap: &Gap) {
+        if let Some(copied) = &mut self.findings.copied {
+            copied.note_gap(gap);
+        }
+    }
+
+    /// Reports that this node has caught up with a leader. A later gap is not due to the copy.
+    pub(crate) fn note_caught_up(&mut self) {
+        self.findings.copied.take_if(|it| !it.has_gap());
+    }
+
+    /// Returns the record of a copy, if this node belongs to the root.
+    pub(crate) fn copied(&self, replicated: &ReplicatedState) -> Option<&Copied> {
+        let is_root = replicated.state.store.slots.record().is_some_and(|it| it.map.own == ROOT);
+        self.findings.copied.as_ref().filter(|_| is_root)
     }
 
     /// Whether this node of the root lacks entries whose users another group has.
@@ -219,7 +240,10 @@ impl Shards {
     fn lacks_users(&self, replicated: &ReplicatedState) -> bool {
         let Evidence { users_store: store, users_version, old_users, .. } = self.findings.evidence;
         (replicated.applied().0 < users_version
-            || self.findings.lost_entries.contains(&users_version)
+            || self
+                .findings
+                .copied
+                .is_some_and(|it| it.has_lost(users_version, replicated.raft.term()))
             || old_users.is_some_and(|it| it == replicated.users_print())
             || self.findings.short_in == Some(replicated.raft.term()))
             && replicated.state.store.slots.record().is_some_and(|record| record.map.store == store)

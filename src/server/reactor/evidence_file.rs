@@ -1,5 +1,6 @@
-//! Keeps an outdated group suspended across restarts. The file `outdated` has the CRC-32 of the
-//! [`Evidence`] in little-endian order, and that message.
+//! Keeps an outdated group suspended across restarts. The file `outdated` has the [`Evidence`] of
+//! the other groups, and `copied` a root's record that it [was a copy](Copied). Each file has the
+//! CRC-32 of its message in little-endian order, and that message.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -7,97 +8,136 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kvorum_core::conditions::Condition;
-use kvorum_core::shards::Evidence;
+use kvorum_core::shards::{Copied, Evidence};
 use kvorum_core::{Instant, Node};
-use kvorum_protocol::shards::Message as _;
+use kvorum_protocol::shards::Message;
 use kvorum_storage::disk::Disk;
 
 use crate::threads;
 
-/// The name of the file.
+/// The name of the file with the evidence.
 pub const EVIDENCE_NAME: &str = "outdated";
+
+const COPIED_NAME: &str = "copied";
 
 /// The pause after a failed update.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The file, and the thread that updates it.
-pub struct EvidenceFile {
-    disk: Arc<dyn Disk>,
-    stored: Option<Evidence>,
-    /// Returns the new contents.
-    writer: Option<JoinHandle<io::Result<Option<Evidence>>>>,
-    retry_at: Instant,
+/// Both files.
+pub struct EvidenceFiles {
+    evidence: MessageFile<Evidence>,
+    copied: MessageFile<Copied>,
 }
 
-impl EvidenceFile {
-    /// Passes the stored evidence to a node that has not started.
-    pub fn load(disk: &Arc<dyn Disk>, node: &mut Node) -> io::Result<EvidenceFile> {
+impl EvidenceFiles {
+    /// Passes the stored messages to a node that has not started.
+    pub fn load(disk: &Arc<dyn Disk>, node: &mut Node) -> io::Result<EvidenceFiles> {
         let advice = format!(
             "{} records that the store has gone on without this data; delete it only if all groups \
              were set back together",
             disk.path(EVIDENCE_NAME).display()
         );
-        let stored = match disk.read(EVIDENCE_NAME).and_then(|bytes| decode(&bytes)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(io::Error::other(format!("{error}: {advice}"))),
-            Ok(evidence) => Some(evidence),
-        };
-        stored.iter().for_each(|evidence| node.answers().restore_evidence(evidence.clone()));
+        let evidence = MessageFile::load(disk, EVIDENCE_NAME, Evidence::is_valid)
+            .map_err(|error| io::Error::other(format!("{error}: {advice}")))?;
+        let mut copied = MessageFile::load(disk, COPIED_NAME, |_| true).map_err(|error| {
+            let path = disk.path(COPIED_NAME);
+            io::Error::other(format!("{error}: delete {}, or replace the node", path.display()))
+        })?;
+        copied.stored.inspect(|it| node.restore_copied(*it));
+        evidence.stored.iter().for_each(|it| node.answers().restore_evidence(it.clone()));
         node.evidence().inspect(|_| log::warn!("{advice}"));
-        let (disk, retry_at) = (Arc::clone(disk), Instant::default());
-        Ok(EvidenceFile { disk, stored, writer: None, retry_at })
+        // The next start will not recognize the copy again.
+        copied.follow(Instant::default(), node.copied(), node.copied().is_some());
+        copied.finish();
+        Ok(EvidenceFiles { evidence, copied })
     }
 
-    /// Starts to write or delete the file if it differs from the node's state.
+    /// Starts to write or delete each file that differs from the node's state.
     pub fn follow(&mut self, now: Instant, node: &Node) {
-        if let Err(error) = self.update(now, node) {
+        let raft = node.raft();
+        // The log that is not applied yet may have the record that a message refers to.
+        let is_current = raft.state_age().is_some();
+        let is_settled = match node.evidence() {
+            // A follower is briefly outdated whenever it catches up.
+            Some(_) => node.is_ready() || raft.health().conditions().has(Condition::Outdated),
+            None => is_current,
+        };
+        self.evidence.follow(now, node.evidence(), is_settled);
+        self.copied.follow(now, node.copied(), is_current);
+    }
+
+    /// Waits for the updates in progress.
+    pub fn finish(&mut self) {
+        self.evidence.finish();
+        self.copied.finish();
+    }
+}
+
+/// A file with one message, and the thread that updates it.
+struct MessageFile<M> {
+    disk: Arc<dyn Disk>,
+    name: &'static str,
+    stored: Option<M>,
+    /// Returns the new contents.
+    writer: Option<JoinHandle<io::Result<Option<M>>>>,
+    retry_at: Instant,
+}
+
+impl<M: Message + Default + Clone + PartialEq + 'static> MessageFile<M> {
+    fn load(
+        disk: &Arc<dyn Disk>,
+        name: &'static str,
+        is_valid: fn(&M) -> bool,
+    ) -> io::Result<Self> {
+        let damaged = || io::Error::other("a file is damaged");
+        let stored = match disk.read(name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            read => Some(decode(&read?).filter(is_valid).ok_or_else(damaged)?),
+        };
+        let (disk, retry_at) = (Arc::clone(disk), Instant::default());
+        Ok(MessageFile { disk, name, stored, writer: None, retry_at })
+    }
+
+    fn follow(&mut self, now: Instant, wanted: Option<&M>, is_settled: bool) {
+        if let Err(error) = self.update(now, wanted, is_settled) {
             self.retry_at = now.after(RETRY_DELAY);
-            log::error!(
-                "cannot update {}: {error}; check --data",
-                self.disk.path(EVIDENCE_NAME).display()
-            );
+            let path = self.disk.path(self.name);
+            log::error!("cannot update {}: {error}; check --data", path.display());
         }
     }
 
-    fn update(&mut self, now: Instant, node: &Node) -> io::Result<()> {
+    fn update(&mut self, now: Instant, wanted: Option<&M>, is_settled: bool) -> io::Result<()> {
         if let Some(writer) = self.writer.take_if(|writer| writer.is_finished()) {
             self.stored = writer.join().expect("a panic ends the process")?;
         }
-        let (wanted, raft) = (node.evidence(), node.raft());
-        let is_settled = match wanted {
-            // A follower is briefly outdated whenever it catches up.
-            Some(_) => node.is_ready() || raft.health().conditions().has(Condition::Outdated),
-            // The log that is not applied yet may have the record that the evidence refers to.
-            None => raft.state_age().is_some(),
-        };
         let is_idle = self.writer.is_none() && now >= self.retry_at;
         if is_idle && is_settled && wanted != self.stored.as_ref() {
-            let (disk, wanted) = (Arc::clone(&self.disk), wanted.cloned());
-            let write = move || store(&*disk, wanted.as_ref()).map(|()| wanted);
+            let (disk, name, wanted) = (Arc::clone(&self.disk), self.name, wanted.cloned());
+            let write = move || store(&*disk, name, wanted.as_ref()).map(|()| wanted);
             self.writer = Some(threads::spawn("kvorum-evidence", write)?);
         }
         Ok(())
     }
 
-    /// Waits for the update in progress.
-    pub fn finish(&mut self) {
-        _ = self.writer.take().map(JoinHandle::join);
+    fn finish(&mut self) {
+        if let Some(Ok(Ok(stored))) = self.writer.take().map(JoinHandle::join) {
+            self.stored = stored;
+        }
     }
 }
 
-fn decode(bytes: &[u8]) -> io::Result<Evidence> {
+fn decode<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     let checked =
         bytes.split_first_chunk().filter(|it| *it.0 == crc32fast::hash(it.1).to_le_bytes());
-    let evidence = checked.and_then(|(_, message)| Evidence::decode(message).ok());
-    evidence.filter(Evidence::is_valid).ok_or_else(|| io::Error::other("a file is damaged"))
+    checked.and_then(|(_, message)| M::decode(message).ok())
 }
 
-fn store(disk: &dyn Disk, evidence: Option<&Evidence>) -> io::Result<()> {
-    let Some(message) = evidence.map(Evidence::encode_to_vec) else {
+fn store(disk: &dyn Disk, name: &str, message: Option<&impl Message>) -> io::Result<()> {
+    let Some(message) = message.map(Message::encode_to_vec) else {
         return disk
-            .remove(EVIDENCE_NAME)
+            .remove(name)
             .or_else(|it| (it.kind() == ErrorKind::NotFound).then_some(()).ok_or(it));
     };
     let bytes = [&crc32fast::hash(&message).to_le_bytes(), &message[..]].concat();
-    disk.replace_file("outdated.tmp", EVIDENCE_NAME, &bytes)
+    disk.replace_file(&format!("{name}.tmp"), name, &bytes)
 }

@@ -12,7 +12,7 @@ use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::Message as _;
 
 use super::clients::Clients;
-use super::evidence_file::EvidenceFile;
+use super::evidence_file::EvidenceFiles;
 use super::group::RaftGroup;
 use crate::admin::describe;
 use crate::discovery;
@@ -22,7 +22,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The conditions to which the server has reacted.
 pub struct HealthMonitor {
-    pub evidence: EvidenceFile,
+    pub evidence: EvidenceFiles,
     checked_at: Instant,
     logged: Conditions,
     logged_formation: Option<Formation>,
@@ -31,7 +31,7 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    pub fn new(evidence: EvidenceFile) -> HealthMonitor {
+    pub fn new(evidence: EvidenceFiles) -> HealthMonitor {
         let (checked_at, logged, logged_formation, notice_at) = Default::default();
         HealthMonitor { evidence, checked_at, logged, logged_formation, notice_at }
     }

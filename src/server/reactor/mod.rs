@@ -45,7 +45,7 @@ use admin::Admin;
 use clients::Clients;
 pub use clients::Endpoints;
 pub use evidence_file::EVIDENCE_NAME;
-use evidence_file::EvidenceFile;
+use evidence_file::EvidenceFiles;
 use group::{RaftGroup, Replica};
 use health::HealthMonitor;
 use poller::Poller;
@@ -109,7 +109,7 @@ impl Reactor {
         server.values.waker.get_or_init(|| Arc::clone(waker));
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
-        let health = HealthMonitor::new(EvidenceFile::load(&group.disk, &mut group.node)?);
+        let health = HealthMonitor::new(EvidenceFiles::load(&group.disk, &mut group.node)?);
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
         if let Some(tier) = Tier::of(group.replica.node.store())

@@ -8,6 +8,7 @@ mod libraries;
 mod library;
 mod links;
 mod moves;
+mod old_root;
 mod operator;
 mod ports;
 mod production;
