@@ -205,7 +205,7 @@ impl Source {
         flags.at.check(flags.at.goal())?;
         match (flags.at.goal(), &flags.sources[..]) {
             (Some(goal), sources) => {
-                let (history, first) = History::open(sources, goal, flags.at.cluster, spill)?;
+                let (history, first) = History::open(sources, goal, &flags.at, spill)?;
                 let map = map_of(&first.remains);
                 if history.clusters.len() == 1 {
                     check_single(map)?;

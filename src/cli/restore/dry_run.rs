@@ -33,7 +33,7 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
         }
         (None, _) => return Err(RestoreError::Sources.into()),
     };
-    let (history, first) = History::open(&flags.sources, goal, flags.at.cluster, spill)?;
+    let (history, first) = History::open(&flags.sources, goal, &flags.at, spill)?;
     let map = map_of(&first.remains).cloned().unwrap_or_default();
     let mut has_faults = report(first)?;
     let is_other = |group: &&Group| group.number != map.own && !flags.at.is_in_one_group();

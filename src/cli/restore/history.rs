@@ -8,10 +8,10 @@ use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs};
 use kvorum_state::store::HashSecret;
 use kvorum_storage::archive::{ArchiveError, Catalog, Point, Range, Rebuilt, Rfc3339};
 
-use super::{Spill, latest, load_threads, placeholder_members};
+use super::{PointFlags, Spill, latest, load_threads, placeholder_members, twins};
 use crate::Error;
 use crate::output::{Progress, warn};
-use crate::wal::{open_catalog, warn_of_ignored};
+use crate::wal::warn_of_ignored;
 
 /// The state that the user asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,10 +105,10 @@ impl History {
     pub fn open(
         sources: &[PathBuf],
         goal: Goal,
-        cluster: Option<ClusterId>,
+        flags: &PointFlags,
         spill: Spill,
     ) -> Result<(History, Archived), Error> {
-        let catalog = open_catalog(sources, spill.downloads())?;
+        let (catalog, cluster) = (flags.open_catalog(sources, &spill)?, flags.cluster);
         let mut history =
             History { catalog, spill, goal, store: None, cut: None, clusters: Vec::new() };
         let first = match goal {
@@ -129,6 +129,12 @@ impl History {
         let groups = map_of(&first.remains).map_or(&[][..], |map| &map.groups);
         if !self.clusters[1..].iter().all(|id| groups.iter().any(|it| it.cluster == id.0)) {
             return Err(ArchiveError::Ambiguous { point, candidates }.into());
+        }
+        if let Some(started) = twins::start_of(first.remains.state.metadata.history_id)
+            && groups.len() > 1
+            && twins::may_exist(&self.catalog, first.cluster)
+        {
+            twins::keep_one(&mut self.catalog, started, &self.spill)?;
         }
         Ok(first)
     }
@@ -154,7 +160,8 @@ impl History {
                 && Archived::read(&self.catalog, range, point, &self.spill)
                     .is_ok_and(|it| map_of(&it.remains).is_some_and(|it| it.store == map.store))
         };
-        latest::check_choice(&self.catalog, &chosen, cluster.is_some(), has_left)?;
+        let started = |range: &Range| twins::started(&self.catalog, range, &self.spill);
+        latest::check_choice(&self.catalog, &chosen, cluster.is_some(), has_left, started)?;
         latest::check_ends(&self.catalog, &chosen, cluster.is_some())?;
         latest::warn_of_early_ends(&chosen, &map);
         self.clusters = if cluster.is_some() {
@@ -187,8 +194,8 @@ impl History {
                 && Archived::read(catalog, range, point, spill)
                     .is_ok_and(|it| map_of(&it.remains).is_none_or(|map| map.store != store))
         };
-        let mut foreign = Vec::from_iter(catalog.ranges.iter().map(is_foreign)).into_iter();
-        self.catalog.ranges.retain(|_| foreign.next() == Some(false));
+        let kept = Vec::from_iter(catalog.ranges.iter().map(|range| !is_foreign(range)));
+        self.catalog.keep(&kept);
     }
 
     /// Returns the state of one of the [`clusters`](History::clusters).

@@ -60,6 +60,7 @@ pub(super) fn check_choice(
     chosen: &[&Range],
     is_named: bool,
     has_left: impl Fn(&Range) -> bool,
+    started: impl Fn(&Range) -> Option<LogTimeMs>,
 ) -> Result<(), Error> {
     let is_chosen = |range: &Range| chosen.iter().any(|it| std::ptr::eq(*it, range));
     let is_rival = |range: &Range| {
@@ -71,7 +72,7 @@ pub(super) fn check_choice(
         let is_shared = |range: &&Range| !is_chosen(range) && range.cluster == chosen[0].cluster;
         let has_twin = catalog.ranges.iter().filter(is_shared).any(|it| it.coverage().is_some());
         let remedy = match is_named {
-            true => "have this cluster ID; give the directory of each group, or another group's ID",
+            true => "have this cluster ID",
             false => "are in the sources; choose one with --cluster, or give its directories",
         };
         for range in catalog.ranges.iter().filter(|it| it.coverage().is_some()) {
@@ -84,7 +85,9 @@ pub(super) fn check_choice(
             };
             let timeline = range.timeline().filter(|_| !catalog.ranges.iter().any(is_longer));
             let directory = timeline.map(|it| format!(" directory={it}")).unwrap_or_default();
-            warn(format_args!("found cluster={cluster:016x} last_write={time}{directory}"));
+            let start = has_twin.then(|| started(range)).flatten();
+            let start = start.map(|it| format!(" started={}", Rfc3339(it))).unwrap_or_default();
+            warn(format_args!("found cluster={cluster:016x}{start} last_write={time}{directory}"));
         }
         let (cluster, time) = (chosen[0].cluster.0, Rfc3339(chosen[0].end().1));
         let longer = chosen.iter().find(|it| it.extends(rival)).and_then(|it| it.timeline());
@@ -95,9 +98,12 @@ pub(super) fn check_choice(
                      or delete {old}; if a copy has written {new}, name {old}"
                 )
             }
-            true => "of stores with one cluster ID, name one by its directory, or by its \
-                     last_write as --to-time; --dry-run then prints its number of keys"
-                .to_owned(),
+            true => {
+                "of stores with one cluster ID, name one with --started, or if they have started \
+                     together, by its directories or its last_write as --to-time; --dry-run then \
+                     prints its number of keys"
+                    .to_owned()
+            }
             false => format!("the newest write is that of cluster {cluster:016x}, at {time}"),
         };
         return Err(Error::Refused(format!("several stores {remedy}; {hint}")));

@@ -74,8 +74,7 @@ pub(super) fn run(
     kvorum_crash::install(false);
     let sources;
     let root = if let Some(goal) = goal {
-        let (history, first) =
-            History::open(&flags.sources, goal, flags.at.cluster, machine.spill())?;
+        let (history, first) = History::open(&flags.sources, goal, &flags.at, machine.spill())?;
         sources = Sources { history: Some(history), ..Sources::default() };
         match map_of(&first.remains).filter(|map| map.own != ROOT) {
             Some(map) => {
@@ -262,7 +261,7 @@ impl Sources {
         for copy in snapshots.chain(stopped) {
             let copy = copy?;
             if copy.map.as_ref().is_some_and(|map| map.own != number)
-                || newest.as_ref().is_some_and(|it| it.origin.cluster != copy.origin.cluster)
+                || newest.as_ref().is_some_and(|it| !it.origin.matches(&copy.origin))
             {
                 return Err(mismatch(number));
             }

@@ -10,6 +10,7 @@ mod node;
 mod spill;
 mod stopped;
 mod target;
+mod twins;
 mod write;
 
 use std::num::NonZero;
@@ -23,7 +24,7 @@ use kvorum_machine::directory;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Member, MemberList, NodeId, Role};
-use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
+use kvorum_storage::archive::{ArchiveError, Catalog, Point, Rfc3339, is_archive};
 use kvorum_storage::snapshot::{self, Reader, Section};
 
 use crate::Error;
@@ -143,6 +144,10 @@ pub(super) struct PointFlags {
     /// The cluster whose history to restore, if several in the archive contain the point
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     pub cluster: Option<ClusterId>,
+    /// The store that has started at this time, if several have the same cluster IDs, as two
+    /// restores of one backup do; `kvorum restore --dry-run` then lists the times
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    started: Option<LogTimeMs>,
 }
 
 impl PointFlags {
@@ -156,14 +161,21 @@ impl PointFlags {
             .or(self.latest.then_some(Goal::Latest))
     }
 
-    /// Fails if `--cluster` has no effect, because the sources are not read as archives.
-    pub(crate) fn check(&self, goal: Option<Goal>) -> Result<(), Error> {
-        match self.cluster.is_some() && goal.is_none() {
-            true => {
-                Err(Error::Refused("--cluster needs --to-time, --to-version or --latest".into()))
-            }
-            false => Ok(()),
+    /// Reads the archives, without the stores that `--started` excludes.
+    fn open_catalog(&self, sources: &[PathBuf], spill: &Spill) -> Result<Catalog, Error> {
+        let mut catalog = open_catalog(sources, spill.downloads())?;
+        if let Some(started) = self.started {
+            twins::keep_one(&mut catalog, started, spill)?;
         }
+        Ok(catalog)
+    }
+
+    /// Fails if a flag chooses a history, although the sources are not read as archives.
+    pub(crate) fn check(&self, goal: Option<Goal>) -> Result<(), Error> {
+        let choice = self.cluster.map(|_| "--cluster").or(self.started.map(|_| "--started"));
+        choice.filter(|_| goal.is_none()).map_or(Ok(()), |flag| {
+            Err(Error::Refused(format!("{flag} needs --to-time, --to-version or --latest")))
+        })
     }
 
     /// Each group has its own versions.
@@ -226,7 +238,7 @@ fn from_archive(flags: &RestoreFlags, node: &NewNode, goal: Goal) -> Result<(), 
     kvorum_crash::install(false);
     let mut archived = match goal {
         Goal::At(point) => {
-            let catalog = open_catalog(&flags.sources, node.spill().downloads())?;
+            let catalog = flags.at.open_catalog(&flags.sources, &node.spill())?;
             Archived::read(
                 &catalog,
                 catalog.select(point, flags.at.cluster)?,
@@ -246,8 +258,7 @@ fn from_archive(flags: &RestoreFlags, node: &NewNode, goal: Goal) -> Result<(), 
 
 /// Returns the latest state of a cluster, or of the chosen group of a store.
 fn latest_of_group(flags: &RestoreFlags, node: &NewNode) -> Result<Archived, Error> {
-    let (history, first) =
-        History::open(&flags.sources, Goal::Latest, flags.at.cluster, node.spill())?;
+    let (history, first) = History::open(&flags.sources, Goal::Latest, &flags.at, node.spill())?;
     let map = map_of(&first.remains).cloned().unwrap_or_default();
     match flags.group.and_then(|number| map.group(number)) {
         Some(group) if group.number != map.own => {

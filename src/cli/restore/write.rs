@@ -6,7 +6,7 @@ use kvorum_core::rebuild::VERSION_MARGIN;
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList, NodeId};
+use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, MemberList, NodeId};
 use kvorum_state::metadata::RESTORED;
 use kvorum_state::store::VERSION_END;
 use kvorum_storage::disk::Disk;
@@ -14,7 +14,7 @@ use kvorum_storage::snapshot::{self, Reader, SnapshotError};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 use super::target::Target;
-use super::{Archived, NewNode, RestoreError};
+use super::{Archived, NewNode, RestoreError, twins};
 use crate::Error;
 use crate::output::Progress;
 
@@ -32,6 +32,8 @@ pub(super) struct Origin {
     /// Where the new log starts: the end of the source, advanced by the margin.
     pub end: LogEnd,
     pub state_hash: u64,
+    /// When the source's history has started, if it records that.
+    pub started: Option<LogTimeMs>,
 }
 
 impl Origin {
@@ -48,7 +50,14 @@ impl Origin {
             return Err(RestoreError::Margin { max });
         }
         let end = LogEnd { index: LogIndex(index.0 + margin), ..head.end };
-        Ok(Origin { cluster, index, end, state_hash: head.state_hash })
+        let started = twins::start_of(head.metadata.history_id);
+        Ok(Origin { cluster, index, end, state_hash: head.state_hash, started })
+    }
+
+    /// Whether the two can be copies of one history. Two restores of a backup share a cluster ID.
+    pub fn matches(&self, other: &Origin) -> bool {
+        self.cluster == other.cluster
+            && self.started.zip(other.started).is_none_or(|it| it.0 == it.1)
     }
 
     /// Returns the history ID of the new state. A reduced margin is a request for low versions, so

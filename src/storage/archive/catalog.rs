@@ -31,6 +31,8 @@ pub struct Catalog {
     pub unreadable: Vec<ArchiveError>,
     /// The ends of the directories whose last segments are among those files.
     damaged_ends: Vec<LogEnd>,
+    /// The highest index in the ranges that were removed.
+    highest_removed: LogIndex,
 }
 
 /// Whether `path` is an archive or one member's directory in an archive, and not a data directory.
@@ -100,7 +102,14 @@ impl Catalog {
     pub fn highest(&self) -> LogIndex {
         let uncommitted = self.uncommitted.iter().map(|(_, batch)| batch.header().last_index());
         let ends = self.ranges.iter().map(|range| range.span.end.index);
-        ends.chain(uncommitted).max().unwrap_or_default()
+        ends.chain(uncommitted).fold(self.highest_removed, Ord::max)
+    }
+
+    /// Removes each range whose element in `kept` is false.
+    pub fn keep(&mut self, kept: &[bool]) {
+        self.highest_removed = self.highest();
+        let mut kept = kept.iter();
+        self.ranges.retain(|_| kept.next() == Some(&true));
     }
 
     /// Returns the highest term of a committed entry, of any cluster.
@@ -170,7 +179,8 @@ impl Catalog {
                 return is_among(range) && ends_then(range);
             }
             // A range that ends while the clock is ahead seems to contain the times of later ones.
-            let is_succeeded = ranges.iter().any(|it| it.succeeds(range));
+            let is_succeeded =
+                ranges.iter().any(|it| it.succeeds(range) && range.jumps_over(time, it));
             // An idle store ends earlier than its copy, but has a state at that time too.
             let is_idle =
                 range.span.end.time < time && ranges.iter().any(|it| it.competes_with(range));
@@ -234,7 +244,7 @@ impl Found {
     fn into_catalog(self) -> Catalog {
         let Found { parts, bases, uncommitted, mut unreadable, damaged_ends } = self;
         let ranges = Range::join(parts, bases, &mut unreadable);
-        Catalog { ranges, uncommitted, unreadable, damaged_ends }
+        Catalog { ranges, uncommitted, unreadable, damaged_ends, highest_removed: LogIndex(0) }
     }
 
     fn add(&mut self, disk: Arc<dyn Disk>) {

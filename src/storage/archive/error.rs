@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_bucket::Address;
 use kvorum_core::ReplayError;
+use kvorum_protocol::{ClusterId, LogIndex};
 
 use super::point::{Coverage, Point};
 use crate::disk::{Disk, DiskError, advice};
@@ -68,6 +69,15 @@ pub enum ArchiveError {
         point: Point,
         /// The ranges that contain it.
         candidates: Vec<Coverage>,
+    },
+    /// Log time has gone back, so that a time can mean several versions of one history.
+    WrongClock {
+        /// The requested point.
+        point: Point,
+        /// The cluster.
+        cluster: ClusterId,
+        /// The lowest and the highest of those versions.
+        versions: (LogIndex, LogIndex),
     },
     /// A file that the point needs is damaged.
     Interrupted {
@@ -145,8 +155,16 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Ambiguous { point, candidates } => write!(
                 f,
                 "cannot restore to {point}: several histories contain it: {}; choose one with \
-                 --cluster, or give only its directories, or its last time as --to-time",
+                 --cluster, or with a --started that `kvorum restore --latest --dry-run` lists, \
+                 or give only its directories, its last time as --to-time, or a --to-version",
                 Ranges(candidates)
+            ),
+            ArchiveError::WrongClock { point, cluster, versions: (first, last) } => write!(
+                f,
+                "cannot restore to {point}: a clock was wrong, so this time can mean a version \
+                 from {first} to {last}; choose one with `kvorum wal find`, and give it as \
+                 --to-version with --cluster {:016x}, or give a time outside that period",
+                cluster.0
             ),
             ArchiveError::Interrupted { point, cause, intact } => write!(
                 f,

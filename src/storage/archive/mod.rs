@@ -25,6 +25,7 @@ mod feed;
 mod inventory;
 mod local;
 mod part;
+mod passages;
 mod point;
 mod range;
 mod rebuild;

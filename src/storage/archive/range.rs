@@ -258,40 +258,6 @@ impl Range {
             && reaches(&other.span, &self.span)
     }
 
-    /// Returns the smallest step back of the log time, or 0. A jump of a clock is at least as long.
-    fn step_back_ms(&self) -> u64 {
-        let step = |part: &Part| part.span.start.time.0.saturating_sub(part.span.first_time.0);
-        self.parts.iter().map(step).filter(|ms| *ms > 0).min().unwrap_or(0)
-    }
-
-    /// Turns a time into a version if the log time goes back, and so can pass that time repeatedly.
-    /// Chooses the last passage, because the clock was right by then. A passage that can be the
-    /// clock's jump itself is the last resort.
-    pub(super) fn resolve(&self, point: Point, first: LogIndex) -> Result<Point, ArchiveError> {
-        let (Point::Time(time), step_ms @ 1..) = (point, self.step_back_ms()) else {
-            return Ok(point);
-        };
-        // Whether the passage is no jump, and the index before it.
-        let mut best = (self.span.end.time == time).then_some((true, self.span.end.index));
-        for span in self.parts.iter().map(|part| part.span) {
-            if !(span.start.time.min(span.first_time)..span.end.time).contains(&time) {
-                continue;
-            }
-            let (mut end, until) = (span.start, Some(Point::Version(span.end.index)));
-            self.read(span.start, until, &mut Vec::new(), &mut |batch, _| {
-                let next = LogEnd::of(batch.header());
-                if (end.time..next.time).contains(&time) {
-                    let passage = (next.time.0 - end.time.0 < step_ms, end.index);
-                    best = best.max((end.index >= first).then_some(passage));
-                }
-                end = next;
-                let is_before = end.index < span.end.index;
-                if is_before { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-        }
-        Ok(Point::Version(best.map_or(first, |(_, index)| index)))
-    }
-
     /// Passes the batches to `visit` in order, until it breaks. May omit those before `since`, and
     /// those after `until`.
     ///
@@ -303,7 +269,7 @@ impl Range {
         until: Option<Point>,
         visit: &mut dyn FnMut(&Batch) -> ControlFlow<()>,
     ) -> Result<(), ArchiveError> {
-        let until = until.filter(|_| self.step_back_ms() == 0);
+        let until = until.filter(|_| !self.goes_back());
         let starts = self.parts.iter().map(|part| part.span.start);
         let start = starts.take_while(|start| start.time < since).last();
         self.read(start.unwrap_or(self.span.start), until, &mut Vec::new(), &mut |it, _| visit(it))

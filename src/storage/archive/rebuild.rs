@@ -30,7 +30,7 @@ impl Range {
     /// `progress` receives the number of log bytes replayed.
     ///
     /// # Errors
-    /// A file that the point needs is damaged.
+    /// A file that the point needs is damaged, or a wrong clock has made its time ambiguous.
     ///
     /// # Panics
     /// If the range's [coverage](Range::coverage) does not contain the point.
@@ -55,8 +55,18 @@ impl Range {
                 _ => ArchiveError::Interrupted { point, cause: Box::new(cause), intact },
             }
         };
-        let resolved = self.resolve(point, coverage.first.0);
-        let point = resolved.map_err(|cause| interrupted(cause, LogEnd::default()))?;
+        let versions = match point {
+            Point::Time(time) => self.versions_at(time, coverage.first.0),
+            Point::Version(_) => Ok(None),
+        };
+        let point = match versions.map_err(|it| interrupted(it, LogEnd::default()))?.as_deref() {
+            Some(&[version]) => Point::Version(version),
+            Some(&[first, .., last]) => {
+                let (cluster, versions) = (self.cluster, (first, last));
+                return Err(ArchiveError::WrongClock { point, cluster, versions });
+            }
+            _ => point,
+        };
         let mut avoided = Vec::new();
         let Some((mut end, mut recovery)) =
             self.load(point, secret, threads, tiering, &mut avoided)

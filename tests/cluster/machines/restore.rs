@@ -61,6 +61,12 @@ fn assert_starts(machines: &mut Machines, count: usize, groups: u64, voters: usi
     assert_filled(machines);
 }
 
+/// Returns the words that follow each occurrence of a field's name.
+fn values(text: &str, field: &str) -> Vec<String> {
+    let words = text.split(field).skip(1).filter_map(|rest| rest.split_whitespace().next());
+    words.map(str::to_owned).collect()
+}
+
 mod slow {
     use super::*;
 
@@ -144,6 +150,62 @@ mod slow {
         fs::remove_file(own.join("restoring")).unwrap();
         fs::remove_file(own.join("state")).unwrap();
         assert_starts(&mut machines, 1, 3, 1);
+    }
+
+    #[test]
+    fn two_restores_into_one_archive_are_told_apart_by_their_starts() {
+        let mut machines = Machines::start(2, "--groups=2");
+        fill(&machines);
+        succeeds(&mut tool(&machines, "backup store.kv"));
+        let archive = machines.data(1).with_file_name("archive");
+        machines.set_flags(&format!("--groups=2 --archive-dir={}", archive.display()));
+        let names = |round| (0..KEYS).map(move |at| format!("{round}:{at}"));
+        let restart = |machines: &mut Machines, old: &str, line: &str| {
+            (1..=2).for_each(|id| retire(machines, id, format!("{old}-{id}")));
+            (1..=2).for_each(|id| _ = succeeds(&mut restore(machines, id, line)));
+            assert_starts(machines, 2, 2, 2);
+        };
+        let mut last_time = String::new();
+        for (old, round) in [("original", "first"), ("first", "second")] {
+            restart(&mut machines, old, "store.kv");
+            let client = machines.client();
+            names(round).for_each(|key| _ = client.set(key, "").unwrap());
+            last_time = until("the writes are archived", || {
+                let found = tool(&machines, &format!("wal find archive --key {round}:*")).run();
+                let found = String::from_utf8(found.stdout).unwrap();
+                let keys = values(&found, " keys=");
+                let has_all = names(round).all(|key| keys.contains(&key));
+                values(&found, " time=").into_iter().max().filter(|_| has_all)
+            });
+        }
+        let refusal = tool(&machines, "restore archive --dry-run").run().stderr;
+        let refusal = String::from_utf8(refusal).unwrap();
+        let mut starts = values(&refusal, " started=");
+        starts.sort();
+        assert!(starts.len() == 4 && refusal.contains("--started"), "{refusal}");
+
+        // The start of either group names the store.
+        for (started, round) in starts.iter().zip(["first", "first", "second", "second"]) {
+            let line =
+                format!("recover archive --latest --started {started} --dry-run --overwrite");
+            let listed = succeeds(&mut tool(&machines, &line));
+            for other in ["first", "second"] {
+                let expected = if other == round { names(round).count() } else { 0 };
+                assert_eq!(listed.matches(&format!("\"{other}:")).count(), expected, "{listed}");
+            }
+        }
+        let line = format!(
+            "restore archive --dry-run --to-time {last_time} --allow-idle --started {}",
+            starts[2]
+        );
+        assert_eq!(succeeds(&mut tool(&machines, &line)).lines().count(), 2);
+
+        restart(&mut machines, "second", &format!("archive --latest --started {}", starts[0]));
+        let client = machines.client();
+        assert!(names("first").all(|key| client.get(key).unwrap().is_some()));
+        assert!(names("second").all(|key| client.get(key).unwrap().is_none()));
+        retire(&mut machines, 1, "third-1");
+        assert_fails(restore(&machines, 1, "first-1 second-2"), "does not fit");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The archive of a single node whose clock, and so its log time, jumps.
 
-use kvorum::storage::archive::{Archiver, Point};
+use kvorum::storage::archive::{ArchiveError, Archiver, Point};
 use kvorum_protocol::LogTimeMs;
 
 use super::rig::{Node, at, ranges, restore};
@@ -87,4 +87,42 @@ fn a_time_is_restored_after_two_jumps_of_different_lengths() {
     }
     node.archive(&mut node.archiver(&archive, 1000));
     assert_eq!(restore(&[&archive], Point::Time(LogTimeMs(YEAR_MS + 3500))).unwrap(), 6);
+}
+
+/// Archives five batches at each offset of the clock, and returns what restoring each time gives:
+/// a version, or the bounds that the refusal names. All times are seconds after one year.
+fn restore_times<const N: usize>(offsets: &[i64], times: [u64; N]) -> [Result<u64, (u64, u64)>; N] {
+    let (mut node, archive) = (Node::new(), MemoryDisk::new());
+    for seconds in offsets {
+        node.ahead_ms = YEAR_MS.strict_add_signed(seconds * 1000);
+        node.write(5);
+    }
+    node.archive(&mut node.archiver(&archive, 100_000));
+    times.map(|seconds| {
+        let point = Point::Time(LogTimeMs(YEAR_MS + seconds * 1000));
+        restore(&[&archive], point).map_err(|error| match error {
+            ArchiveError::WrongClock { versions: (first, last), .. } => (first.0, last.0),
+            error => panic!("{error}"),
+        })
+    })
+}
+
+#[test]
+fn a_time_that_a_slow_clock_has_repeated_or_skipped_is_refused() {
+    // Log time runs from 1 to 10, from 3 to 7, and from 16 to 20.
+    let restored = restore_times(&[0, 0, -8, 0], [2, 4, 8, 12, 17]);
+    assert_eq!(restored, [Ok(4), Err((8, 24)), Ok(16), Err((20, 30)), Ok(34)]);
+}
+
+#[test]
+fn an_idle_period_is_not_taken_for_the_jump_of_a_clock() {
+    // The node is idle from 5 to 106. Its clock is then 60 seconds slow, from 51 to 55.
+    let restored = restore_times(&[0, 100, 40, 100], [3, 52, 80, 117]);
+    assert_eq!(restored, [Ok(6), Err((10, 24)), Err((10, 30)), Ok(34)]);
+}
+
+#[test]
+fn a_slow_clock_does_not_stand_in_for_a_time_before_the_archive() {
+    // Log time runs from 101 to 105, from 46 to 50, and from 111 to 115.
+    assert_eq!(restore_times(&[100, 40, 100], [47, 103]), [Err((1, 14)), Ok(6)]);
 }
