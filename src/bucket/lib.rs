@@ -5,7 +5,8 @@
 //! [`Bucket::open`] takes the endpoint and the credentials from AWS's variables and files.
 //!
 //! # Guarantees
-//! - An [`Upload`] never replaces an object: it fails if it cannot rule that out.
+//! - An [`Upload`] never replaces an object: it fails if it cannot rule that out. Where only
+//!   [markers](Upload::with_marker) show the names in use, this covers the objects that have one.
 //! - Each uploaded body carries its checksum, which the server verifies.
 //! - Temporary failures are retried, and a broken download continues where it stopped.
 //! - No [`Error`] contains a secret.
@@ -17,6 +18,7 @@ mod download;
 mod environment;
 mod error;
 mod http;
+mod marker;
 mod objects;
 mod signature;
 mod transport;

@@ -14,7 +14,7 @@ pub const PAGE_KEYS: usize = 1000;
 const SINGLE_DELETIONS_MAX: usize = 20;
 
 const LIST: (&str, &str) = ("list", "s3:ListBucket");
-const DELETE: (&str, &str) = ("delete", "s3:DeleteObject");
+pub(crate) const DELETE: (&str, &str) = ("delete", "s3:DeleteObject");
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Creates objects: small ones with one request, and large ones in parts.
 //!
 //! Some servers ignore `If-None-Match`, and some keys cannot list. An upload therefore uses both
-//! checks, and without a listing it first tests that the server enforces the header.
+//! checks, and without a listing it first tests that the server enforces the header. Garage does
+//! not, and gets [markers](crate::marker).
 
 use std::fmt::Write as _;
 use std::thread;
@@ -13,6 +14,7 @@ use crate::address::Address;
 use crate::client::{Bucket, Call, Condition};
 use crate::error::{Error, ErrorKind};
 use crate::http::header;
+use crate::marker::is_id_of_garage;
 use crate::xml;
 
 const UPLOAD: (&str, &str) = ("upload", "s3:PutObject");
@@ -44,13 +46,22 @@ impl Bucket {
     /// [`ErrorKind::Exists`], possibly because of an attempt whose response was lost, or a request
     /// has failed.
     pub fn put(&self, address: &Address, bytes: &[u8]) -> Result<(), Error> {
-        self.put_with(Condition::Optional, address, bytes)
+        self.put_with(Condition::Optional, address, bytes).map(drop)
     }
 
-    fn put_with(&self, condition: Condition, address: &Address, bytes: &[u8]) -> Result<(), Error> {
+    /// Returns the object's version ID, which may be empty.
+    fn put_with(
+        &self,
+        condition: Condition,
+        address: &Address,
+        bytes: &[u8],
+    ) -> Result<String, Error> {
         let call = Call::new(Method::PUT, address, UPLOAD);
         let call = Call { condition, headers: self.encryption(), ..call };
-        self.call_for_xml(&call.with_body(bytes), |response, _| etag(response).map(drop))
+        self.call_for_xml(&call.with_body(bytes), |response, _| {
+            etag(response)?;
+            Ok(header(response, "x-amz-version-id").unwrap_or_default().to_owned())
+        })
     }
 
     /// Starts to create an object. It holds one part in memory.
@@ -66,8 +77,7 @@ impl Bucket {
     }
 
     fn refuse_existing(&self, address: &Address) -> Result<(), Error> {
-        let message = format!("{address} already exists; choose another name");
-        self.size(address)?.map_or(Ok(()), |_| Err(Error::new(ErrorKind::Exists, message)))
+        self.size(address)?.map_or(Ok(()), |_| Err(exists(address)))
     }
 
     /// Aborts the unfinished uploads in a directory, whose parts would take space forever.
@@ -103,6 +113,12 @@ pub struct Upload {
     address: Address,
     /// The refusal of the listing, if the key cannot list.
     denial: Option<Error>,
+    /// Whether the name gets a marker if the server is Garage.
+    wants_marker: bool,
+    /// Whether the marker takes the place of the listing and of `If-None-Match`.
+    relies_on_marker: bool,
+    /// Whether a response has had an ID in Garage's form.
+    is_on_garage: bool,
     part_bytes: usize,
     /// The ID of the multipart upload, while there is one to abort.
     id: Option<String>,
@@ -117,12 +133,23 @@ impl Upload {
             bucket: bucket.clone(),
             address,
             denial,
+            wants_marker: false,
+            relies_on_marker: false,
+            is_on_garage: false,
             part_bytes: PART_BYTES_MIN,
             id: None,
             etags: Vec::new(),
             sent_bytes: 0,
             part: Vec::new(),
         }
+    }
+
+    /// Lets a key that may only write create the object on Garage, and keeps such keys from
+    /// replacing it. The name then stays taken even if the object is deleted.
+    #[must_use]
+    pub fn with_marker(mut self) -> Upload {
+        self.wants_marker = true;
+        self
     }
 
     /// Announces the size of the object, so that the parts are large enough for it. It has no
@@ -170,6 +197,10 @@ impl Upload {
         if self.denial.is_none() {
             self.persist(|it| it.bucket.refuse_existing(&it.address), &mut || {})?;
         }
+        if self.relies_on_marker {
+            self.persist(Upload::refuse_marked, &mut || {})?;
+            self.persist(|it| it.bucket.mark(&it.address), &mut || {})?;
+        }
         let bytes = self.sent_bytes + self.part.len() as u64;
         let created = match is_in_parts {
             true => self.persist(Upload::complete, &mut || {}),
@@ -181,14 +212,24 @@ impl Upload {
                 kind: ErrorKind::Exists | ErrorKind::NotFound,
                 is_uncertain: true,
                 ..
-            }) if self.bucket.size(&self.address).is_ok_and(|found| found == Some(bytes)) => Ok(()),
-            created => created,
+            }) if self.bucket.size(&self.address).is_ok_and(|found| found == Some(bytes)) => {}
+            created => created?,
         }
+        // This key needs no marker, but the next one may not be able to list.
+        if self.wants_marker && self.is_on_garage && !self.relies_on_marker {
+            self.persist(|it| it.bucket.mark(&it.address), &mut || {})?;
+        }
+        Ok(())
+    }
+
+    fn refuse_marked(&mut self) -> Result<(), Error> {
+        if self.bucket.is_marked(&self.address)? { Err(exists(&self.address)) } else { Ok(()) }
     }
 
     /// Without a listing, fails unless the server refuses to `create` an object that exists. A
-    /// server may enforce `If-None-Match` for only one kind of upload.
-    fn probe(&self, create: fn(&mut Upload) -> Result<(), Error>) -> Result<(), Error> {
+    /// server may enforce `If-None-Match` for only one kind of upload. On Garage, checks the marker
+    /// instead, once the deletion of an object has shown that this works.
+    fn probe(&mut self, create: fn(&mut Upload) -> Result<(), Error>) -> Result<(), Error> {
         let (Some(denial), Some(parent)) = (&self.denial, self.address.parent()) else {
             return Ok(());
         };
@@ -200,6 +241,14 @@ impl Upload {
         };
         match replaced {
             Err(Error { kind: ErrorKind::Exists, .. }) => Ok(()),
+            Ok(())
+                if self.wants_marker
+                    && probe.is_on_garage
+                    && self.bucket.delete_and_report(&probe.address)? =>
+            {
+                self.relies_on_marker = true;
+                self.refuse_marked()
+            }
             Ok(()) | Err(Error { kind: ErrorKind::Unsupported, .. }) => Err(Error::new(
                 ErrorKind::Denied,
                 format!(
@@ -216,7 +265,9 @@ impl Upload {
     }
 
     fn create_at_once(&mut self) -> Result<(), Error> {
-        self.bucket.put_with(self.condition(), &self.address, &self.part)
+        let version = self.bucket.put_with(self.condition(), &self.address, &self.part)?;
+        self.is_on_garage = is_id_of_garage(&version);
+        Ok(())
     }
 
     fn create_in_parts(&mut self) -> Result<(), Error> {
@@ -260,6 +311,7 @@ impl Upload {
                 let document = xml::parse(body, "InitiateMultipartUploadResult")?;
                 Ok(xml::text(document.root(), "UploadId").to_owned())
             })?);
+            self.is_on_garage = self.id.as_deref().is_some_and(is_id_of_garage);
         }
         let (id, number) =
             (self.id.as_deref().expect("set above"), (self.etags.len() + 1).to_string());
@@ -303,6 +355,10 @@ impl Drop for Upload {
             let _ = self.bucket.abort(&self.address, id);
         }
     }
+}
+
+fn exists(address: &Address) -> Error {
+    Error::new(ErrorKind::Exists, format!("{address} already exists; choose another name"))
 }
 
 /// Returns the proof that a server has stored a body. Any web server may reply 200.

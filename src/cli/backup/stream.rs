@@ -88,7 +88,7 @@ pub(crate) fn upload<T>(
 ) -> Result<T, Error> {
     let (bucket, mut attempts) = (object::open_for_new(path, address)?, 1..ATTEMPTS_MAX);
     let attempt = || -> Result<T, Error> {
-        let mut upload = bucket.upload(address).map_err(BackupError::Bucket)?;
+        let mut upload = bucket.upload(address).map_err(BackupError::Bucket)?.with_marker();
         let written = write(&mut upload)?;
         upload.finish().map_err(BackupError::Bucket)?;
         Ok(written)

@@ -69,6 +69,30 @@ fn a_key_that_cannot_list_uploads_only_where_the_server_protects_objects() {
 }
 
 #[test]
+fn a_key_that_may_only_write_takes_each_name_once_on_garage() {
+    for cluster in small_and_large() {
+        let bucket = Bucket::like_garage();
+        let backup = |key| upload(&bucket, &cluster, "backup", key);
+        succeeds(&mut backup("a/listed.kv"));
+        bucket.set_faults(|it| it.is_listing().then_some(DENIED));
+        succeeds(&mut backup("a/new.kv"));
+        run(&cluster, "SET later write");
+        // Each check deletes the marker, and must put it back.
+        for key in ["a/listed.kv", "a/new.kv", "a/new.kv"] {
+            let first = get(&bucket, key);
+            assert_has(&error_of(&mut backup(key)), "already exists");
+            assert!(get(&bucket, key) == first);
+        }
+        succeeds(&mut backup("b/new.kv"));
+        bucket.set_faults(|it| {
+            (it.is_listing() || it.query.contains_key("delete")).then_some(DENIED)
+        });
+        assert_has(&error_of(&mut backup("a/other.kv")), "allow s3:DeleteObject");
+        assert_eq!((bucket.keys("other").len(), bucket.unfinished_uploads()), (0, 0));
+    }
+}
+
+#[test]
 fn a_server_may_protect_objects_only_from_small_uploads() {
     let (bucket, [small, large]) = (Bucket::in_memory(), small_and_large());
     put(&bucket, "old.kv", b"old");

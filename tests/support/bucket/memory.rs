@@ -14,6 +14,8 @@ const PART_BYTES_MIN: usize = 5 << 20;
 #[derive(Default)]
 pub(super) struct Objects {
     pub objects: BTreeMap<String, Vec<u8>>,
+    /// Whether it ignores `If-None-Match`, has Garage's IDs, and reports them in deletions.
+    pub is_garage: bool,
     /// The key and the parts of each upload, by its ID.
     pub uploads: BTreeMap<String, (String, BTreeMap<u32, Vec<u8>>)>,
 }
@@ -28,7 +30,10 @@ impl Objects {
             return error(404, "NoSuchBucket");
         };
         let (has, id) = (|name| request.query.contains_key(name), request.query.get("uploadId"));
-        let xml = |body: String| response(200, "ETag: \"e\"\r\n", body);
+        let new_id =
+            format!("{:01$x}", rand::random::<u64>(), if self.is_garage { 64 } else { 16 });
+        let headers = format!("ETag: \"e\"\r\nx-amz-version-id: {new_id}\r\n");
+        let xml = |body: String| response(200, &headers, body);
         match (&*request.method, id) {
             (_, Some(id)) if !self.uploads.contains_key(id) => error(404, "NoSuchUpload"),
             ("PUT", Some(id)) => {
@@ -40,7 +45,9 @@ impl Objects {
                 self.uploads.remove(id);
                 response(204, "", "")
             }
-            ("PUT", None) | ("POST", Some(_)) if self.objects.contains_key(key) => {
+            ("PUT", None) | ("POST", Some(_))
+                if self.objects.contains_key(key) && !self.is_garage =>
+            {
                 assert_eq!(request.headers["if-none-match"], "*", "{key} is overwritten");
                 error(412, "PreconditionFailed")
             }
@@ -60,15 +67,23 @@ impl Objects {
                 xml(String::new())
             }
             ("POST", None) if has("uploads") => {
-                let (id, root) = (rand::random::<u64>(), "InitiateMultipartUploadResult");
-                self.uploads.insert(id.to_string(), (key.to_owned(), BTreeMap::new()));
-                xml(format!("<{root}><UploadId>{id}</UploadId></{root}>"))
+                let root = "InitiateMultipartUploadResult";
+                self.uploads.insert(new_id.clone(), (key.to_owned(), BTreeMap::new()));
+                xml(format!("<{root}><UploadId>{new_id}</UploadId></{root}>"))
             }
             ("POST", None) if has("delete") => {
+                let mut deleted = String::new();
                 for rest in String::from_utf8_lossy(&request.body).split("<Key>").skip(1) {
-                    self.objects.remove(rest.split('<').next().unwrap());
+                    let former = self.objects.remove(rest.split('<').next().unwrap());
+                    _ = match former {
+                        _ if !self.is_garage => Ok(()),
+                        Some(_) => {
+                            write!(deleted, "<Deleted><VersionId>{new_id}</VersionId></Deleted>")
+                        }
+                        None => write!(deleted, "<Error><Code>NoSuchKey</Code></Error>"),
+                    };
                 }
-                xml("<DeleteResult/>".into())
+                xml(format!("<DeleteResult>{deleted}</DeleteResult>"))
             }
             ("GET", None) if has("uploads") => {
                 let uploads = self.uploads.iter().map(|(id, (key, _))| {

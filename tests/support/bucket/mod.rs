@@ -59,6 +59,13 @@ impl Bucket {
         Bucket::behind_proxy(None, None)
     }
 
+    /// Returns a bucket in memory that differs from S3 as Garage does.
+    pub fn like_garage() -> Bucket {
+        let bucket = Bucket::in_memory();
+        bucket.state.lock().unwrap().memory.is_garage = true;
+        bucket
+    }
+
     fn behind_proxy(address: Option<String>, server: Option<(Process, TempDir)>) -> Bucket {
         let state = Arc::new(Mutex::new(State::default()));
         let shared = state.clone();
