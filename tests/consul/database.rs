@@ -177,6 +177,8 @@ fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
     for line in [&format!("{import} --dry-run"), &import, &recover] {
         run(&other, line, 1, &["serves database 3", remedy]);
     }
+    run(&other, &format!("{recover} --skip-unsupported"), 1, &["--database selects"]);
+    run(&other, &format!("{recover} --database 0"), 0, &["recovered 1 key"]);
     for (flag, setup, cause) in [
         ("--fsync=never", "CONFIG RECORD consul-database 13", "another database"),
         ("--fsync=never", "SELECT 14|SET own 1", "other keys"),
@@ -187,6 +189,16 @@ fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
         redis(&target, setup);
         run(&target, &import, 1, &[cause, remedy]);
         run(&target, &format!("{import} --skip-unsupported"), 0, &[cause, "imported 1 pair"]);
+    }
+}
+
+#[test]
+fn a_shared_database_is_not_copied_into_a_reserved_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let (target, api) = node(&[]);
+    assert_eq!(api.get("kv/vault").status, 404);
+    for line in copies(&directory, &["--consul-database=14"]) {
+        run(&target, &line, 1, &["reserves database 14"]);
     }
 }
 

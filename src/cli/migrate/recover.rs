@@ -157,9 +157,8 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
         flags.skip_unsupported.then(|| warn(format_args!("skipped: {what}"))).is_some()
     };
     let indexes = indexes.supported(&groups, &skips).map_err(failed)?;
-    match consul.map_or(Ok(()), |it| serve_consul(&groups, it, flags.dry_run)) {
-        Err(Problem::Unsupported(what)) => omissions::unsupported(flags.skip_unsupported, what)?,
-        served => served.map_err(|problem| Error::Command(problem.to_string().into()))?,
+    if let Some(consul) = consul {
+        serve_consul(&groups, consul, flags.dry_run).map_err(refused_database)?;
     }
     if !flags.dry_run {
         let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
@@ -574,13 +573,19 @@ fn plan(
     if !flags.ignore_memory_max {
         check_memory(&target, &lookups)?;
     }
-    let consul = extras.consul_database.filter(|it| databases.remove(&it.number));
+    let consul = extras.consul_database.filter(|it| databases.contains(&it.number));
+    databases.retain(|number| consul.and_then(ConsulDatabase::reserved) != Some(*number));
     let reserved =
         Capacity::of(target.groups()).map_err(|it| failed(TargetError::Call(it)))?.reserved;
-    for database in databases {
-        reserved.check(database).map_err(|problem| Error::Command(problem.to_string().into()))?;
-    }
+    databases.into_iter().try_for_each(|it| reserved.check(it)).map_err(refused_database)?;
     Ok((counts, libraries.len() as u64, omitted.indexes, consul))
+}
+
+fn refused_database(problem: Problem) -> Error {
+    Error::Command(match problem {
+        Problem::Unsupported(what) => format!("{what}; --database selects the others").into(),
+        other => other.to_string().into(),
+    })
 }
 
 /// Warns of the `unmatched` patterns, and fails if the source has nothing to recover.

@@ -11,14 +11,13 @@ impl Import<'_> {
         if let Some(is_admitted) = self.admitted[usize::from(database)] {
             return Ok(is_admitted);
         }
-        let checked = match (self.consul, &self.capacity) {
-            (Some(consul), _) if consul.number == database => {
-                serve_consul(&self.groups, consul, self.is_dry_run)
-            }
-            // Other files do not name Consul's database, so they may be meant for it.
-            (_, Some(capacity)) if self.export_lines.is_some() => capacity.reserved.check(database),
-            _ => Ok(()),
-        };
+        let consul = self.consul.filter(|it| it.number == database);
+        // Other files do not name Consul's database, so they may be meant for it.
+        let has_redis_keys = self.export_lines.is_some() && consul.is_none_or(|it| it.is_shared);
+        let capacity = self.capacity.as_ref().filter(|_| has_redis_keys);
+        let checked = capacity.map_or(Ok(()), |it| it.reserved.check(database)).and_then(|()| {
+            consul.map_or(Ok(()), |it| serve_consul(&self.groups, it, self.is_dry_run))
+        });
         self.admitted[usize::from(database)] = Some(checked.is_ok());
         match checked {
             Ok(()) => Ok(true),
