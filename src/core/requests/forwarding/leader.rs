@@ -1,6 +1,7 @@
 //! The leader's side: appends each forwarded write at most once, in the order of its origin.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_commands::pause::ends_pause;
@@ -22,7 +23,7 @@ use crate::requests::authorization::Principal;
 use crate::requests::forwarding::replication::durable_at_leader;
 use crate::requests::read_time::time_for_any;
 use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
-use crate::time::Now;
+use crate::time::{Instant, Now};
 
 /// The reasons that a report can give, by their codes.
 const REFUSALS: [Refusal; 14] = [
@@ -71,6 +72,34 @@ struct Origin {
     refusal: u8,
     /// The number of its writes that are processed, or known to wait for a `CLIENT PAUSE`.
     paused: u64,
+    space_wait: SpaceWait,
+}
+
+/// Delays the refusal of a write at a limit until the earlier writes of its origin are applied.
+///
+/// One of them may be from the same pipeline, and free the space. A member waits for that itself,
+/// unless it lags and so does not see the limit. This wait holds up all its clients, and ends its
+/// lag, so it happens only once in an interval.
+#[derive(Debug, Default)]
+struct SpaceWait {
+    until: LogIndex,
+    next_at: Instant,
+}
+
+impl SpaceWait {
+    /// Whether a write must wait, if the last one of its origin has the index `last`.
+    fn holds(
+        &mut self,
+        last: LogIndex,
+        applied: LogIndex,
+        now: Instant,
+        interval: Duration,
+    ) -> bool {
+        if last > applied && now >= self.next_at {
+            *self = SpaceWait { until: last, next_at: now.after(interval) };
+        }
+        self.until > applied
+    }
 }
 
 impl Origin {
@@ -119,6 +148,8 @@ impl Origins {
         if replicated.raft.is_transferring() || time_for_any(replicated).is_none() {
             return;
         }
+        let applied = replicated.raft.log().applied();
+        let interval = replicated.config.election_timeout;
         let mut refused = Vec::new();
         let first = self.by_id.keys().take_while(|id| Some(**id) <= self.last_change).count();
         let mut in_turn: Vec<_> = self.by_id.iter_mut().collect();
@@ -139,14 +170,18 @@ impl Origins {
                         replicated.delay(delay);
                         break;
                     }
-                    // An earlier write of the same pipeline may free the space. A member that lags
-                    // does not see the limit, and so has not waited for that write.
                     Err(NotAdmitted::Refuse(
                         Refusal::MemoryLimit
                         | Refusal::ResidentLimit
                         | Refusal::DatabaseLimit
                         | Refusal::DiskFull,
-                    )) if origin.last_index > replicated.raft.log().applied() => {
+                    )) if origin.space_wait.holds(
+                        origin.last_index,
+                        applied,
+                        now.monotonic,
+                        interval,
+                    ) =>
+                    {
                         replicated.delay(Delay::Replication);
                         break;
                     }
@@ -235,6 +270,7 @@ impl Requests {
             last_index: LogIndex(0),
             refusal: 0,
             paused: 0,
+            space_wait: SpaceWait::default(),
         });
         let received = origin.received();
         if commands.is_empty() {
@@ -269,4 +305,22 @@ fn append_forwarded(
     let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
     let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
     admission.append_write(replicated, shards, now, &command, principal, Sender::Queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_waits_for_space_once_in_an_interval() {
+        let mut wait = SpaceWait::default();
+        let mut holds = |last, applied, seconds| {
+            let now = Instant::default().after(Duration::from_secs(seconds));
+            wait.holds(LogIndex(last), LogIndex(applied), now, Duration::from_secs(10))
+        };
+        assert!(!holds(4, 4, 0), "nothing is pending");
+        assert!(holds(5, 4, 1) && holds(5, 4, 2));
+        assert!(!holds(5, 5, 3) && !holds(6, 5, 4));
+        assert!(holds(6, 5, 11));
+    }
 }
