@@ -120,14 +120,15 @@ impl<'a> Gauges<'a> {
         free.min().map_or(u64::MAX, |bytes| bytes / INDEX_FACTOR)
     }
 
-    /// Returns the memory with which one document may be indexed: half of the physical memory that
-    /// the data leaves free, but no more than a memory limit.
+    /// Returns the memory with which one document may be indexed: a quarter of the physical memory
+    /// that the data leaves free, but no more than a memory limit. Three nodes may share a host,
+    /// and index the document at the same time.
     fn indexing_bytes(self) -> u64 {
         let ReplicatedState { config, state, .. } = self.0;
         let used = Tier::of(&state.store).map_or(state.bytes(), Tier::resident_bytes);
         let free = config.physical_bytes.saturating_sub(used as u64);
         let limits = self.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
-        limits.fold(free / 2, u64::min)
+        limits.fold(free / 4, u64::min)
     }
 
     /// Returns the limit at which the indexes pause, if any.
