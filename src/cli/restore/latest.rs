@@ -7,7 +7,7 @@ use kvorum_protocol::shards::Map;
 use kvorum_protocol::{Batch, ClusterId, LogTimeMs, Op};
 use kvorum_storage::archive::{Catalog, Point, Range, Ranges, Rfc3339};
 
-use super::{Archived, map_of};
+use super::{Archived, map_of, twins};
 use crate::Error;
 use crate::output::warn;
 
@@ -62,15 +62,13 @@ pub(super) fn check_choice(
     has_left: impl Fn(&Range) -> bool,
     started: impl Fn(&Range) -> Option<LogTimeMs>,
 ) -> Result<(), Error> {
-    let is_chosen = |range: &Range| chosen.iter().any(|it| std::ptr::eq(*it, range));
     let is_rival = |range: &Range| {
         range.coverage().is_some()
             && !chosen.iter().any(|it| it.succeeds(range) || it.supersedes(range))
             && !has_left(range)
     };
     if let Some(rival) = others(catalog, chosen, is_named).find(|range| is_rival(range)) {
-        let is_shared = |range: &&Range| !is_chosen(range) && range.cluster == chosen[0].cluster;
-        let has_twin = catalog.ranges.iter().filter(is_shared).any(|it| it.coverage().is_some());
+        let has_twin = chosen.iter().any(|it| twins::may_exist(catalog, it.cluster));
         let remedy = match is_named {
             true => "have this cluster ID",
             false => "are in the sources; choose one with --cluster, or give its directories",

@@ -1,11 +1,11 @@
 //! Separates *twins*: stores with the same cluster IDs, such as two restores of one backup to the
-//! same members. Only the time at which each group has started tells them apart.
+//! same members. The time at which a group has started names its twin.
 
 use kvorum_protocol::{ClusterId, LogTimeMs};
 use kvorum_state::metadata::RESTORED;
-use kvorum_storage::archive::{Catalog, Point, Range, Rfc3339};
+use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Point, Range, Rfc3339};
 
-use super::{Archived, Spill, map_of};
+use super::{Archived, Spill};
 use crate::Error;
 
 /// The identity of the history in a range.
@@ -14,6 +14,25 @@ struct Identity {
     started: LogTimeMs,
     /// The ID of its store, if it is sharded.
     store: Option<u64>,
+    /// The password of the store's groups, which the root replaces after a restore.
+    secret: Option<String>,
+}
+
+impl Identity {
+    fn is_same_history(&self, other: &Identity) -> bool {
+        (self.cluster, self.started) == (other.cluster, other.started)
+    }
+
+    /// Whether none of this history's twins fits another group better. An archive may end before
+    /// its group has the latest secret. The nearest start then decides, because restored groups
+    /// start together.
+    fn fits_best(&self, group: &Identity, histories: &[&Identity]) -> bool {
+        let twins =
+            histories.iter().filter(|it| (it.cluster, it.store) == (self.cluster, self.store));
+        let best = twins
+            .min_by_key(|it| (it.secret != group.secret, it.started.0.abs_diff(group.started.0)));
+        best.is_some_and(|it| it.started == self.started)
+    }
 }
 
 /// Returns the time of a history's first election, unless its cluster version records none.
@@ -21,12 +40,21 @@ pub(super) fn start_of(history_id: u64) -> Option<LogTimeMs> {
     (history_id > RESTORED).then_some(LogTimeMs(history_id))
 }
 
-/// Replays a range. Returns `None` if that fails, or if it has no start time.
+/// Replays a range as far as it is intact. Returns `None` if that part has no start time.
 fn identify(catalog: &Catalog, range: &Range, spill: &Spill) -> Option<Identity> {
-    let end = Point::Version(range.coverage()?.last.0);
-    let Archived { cluster, remains, .. } = Archived::read(catalog, range, end, spill).ok()?;
-    let started = start_of(remains.state.metadata.history_id)?;
-    Some(Identity { cluster, started, store: map_of(&remains).map(|map| map.store) })
+    let read = |part: Coverage| Archived::read(catalog, range, Point::Version(part.last.0), spill);
+    let archived = match read(range.coverage()?) {
+        Err(Error::Archive(ArchiveError::Interrupted { intact, .. })) => read(intact?),
+        archived => archived,
+    };
+    let Archived { cluster, remains, .. } = archived.ok()?;
+    let record = remains.state.store.slots.record();
+    Some(Identity {
+        cluster,
+        started: start_of(remains.state.metadata.history_id)?,
+        store: record.map(|it| it.map.store),
+        secret: record.map(|it| it.secret.clone()),
+    })
 }
 
 /// Returns the value of `--started` that names a range.
@@ -43,32 +71,43 @@ pub(super) fn may_exist(catalog: &Catalog, cluster: ClusterId) -> bool {
 
 /// Keeps only the ranges of the store in which a group has started at this time.
 ///
-/// Twins also have the same store ID. Their groups start together, so each group belongs to the
-/// twin whose start is nearest to its own.
+/// Twins also have the same store ID. Two groups belong together if each fits the other best, so a
+/// group that only one twin has added, or archived, is no part of the other.
 pub(super) fn keep_one(
     catalog: &mut Catalog,
     started: LogTimeMs,
     spill: &Spill,
 ) -> Result<(), Error> {
     let found = Vec::from_iter(catalog.ranges.iter().map(|it| identify(catalog, it, spill)));
-    let known = || found.iter().flatten();
-    let own = known().find(|it| it.started == started).ok_or_else(|| {
+    // Gaps divide a history into ranges. The last one that is sharded describes it.
+    let mut histories: Vec<&Identity> = Vec::new();
+    for identity in found.iter().flatten() {
+        match histories.iter_mut().find(|it| it.is_same_history(identity)) {
+            Some(earlier) if identity.store.is_some() => *earlier = identity,
+            Some(_) => {}
+            None => histories.push(identity),
+        }
+    }
+    let own = histories.iter().find(|it| it.started == started).ok_or_else(|| {
         Error::Refused(format!(
             "no intact history in the sources has started at {}; `kvorum restore --dry-run` \
              without --started lists them",
             Rfc3339(started)
         ))
     })?;
-    let is_own = |group: &Identity| {
-        let twins = known().filter(|it| (it.cluster, it.store) == (own.cluster, own.store));
-        let nearest = twins.min_by_key(|it| it.started.0.abs_diff(group.started.0));
-        let is_related = group.cluster == own.cluster || own.store.is_some();
-        is_related && group.store == own.store && nearest.is_some_and(|it| it.started == started)
+    let is_own = |group: &&&Identity| match own.store {
+        Some(store) => {
+            group.store == Some(store)
+                && own.fits_best(group, &histories)
+                && group.fits_best(own, &histories)
+        }
+        None => own.is_same_history(group),
     };
-    // A range that cannot be replayed may have the store's later writes.
+    let groups = Vec::from_iter(histories.iter().filter(is_own));
     let is_kept = |(range, identity): (&Range, &Option<Identity>)| match identity {
-        Some(identity) => is_own(identity),
-        None => known().any(|it| it.cluster == range.cluster && is_own(it)),
+        Some(identity) => groups.iter().any(|it| it.is_same_history(identity)),
+        // A range that cannot be replayed may have the store's later writes.
+        None => groups.iter().any(|it| it.cluster == range.cluster),
     };
     let kept = Vec::from_iter(catalog.ranges.iter().zip(&found).map(is_kept));
     catalog.keep(&kept);

@@ -14,6 +14,7 @@ mod ports;
 mod production;
 mod root;
 mod tap;
+mod twins;
 
 /// The flags of a group that must have no unplanned election, even on a loaded machine.
 const STABLE: [&str; 2] = ["--election-timeout-ms", "1000"];
