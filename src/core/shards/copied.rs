@@ -27,7 +27,9 @@ pub struct Copied {
 }
 
 impl Copied {
-    pub(super) fn in_term(term: Term) -> Copied {
+    /// Returns the record of files that were copied in this term.
+    #[must_use]
+    pub fn in_term(term: Term) -> Copied {
         Copied { term: term.0, ..Copied::default() }
     }
 

@@ -1,6 +1,6 @@
 //! Keeps an outdated group suspended across restarts. The file `outdated` has the [`Evidence`] of
-//! the other groups, and `copied` a root's record that it [was a copy](Copied). Each file has the
-//! CRC-32 of its message in little-endian order, and that message.
+//! the other groups, and `copied` a node's record that it [was a copy](Copied), which only a root
+//! keeps. Each file has the CRC-32 of its message in little-endian order, and that message.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use kvorum_core::conditions::Condition;
 use kvorum_core::shards::{Copied, Evidence};
 use kvorum_core::{Instant, Node};
+use kvorum_protocol::Term;
 use kvorum_protocol::shards::Message;
 use kvorum_storage::disk::Disk;
 
@@ -22,6 +23,11 @@ const COPIED_NAME: &str = "copied";
 
 /// The pause after a failed update.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Records that the files were copied in this term, before the node starts.
+pub fn store_copied(disk: &dyn Disk, term: Term) -> io::Result<()> {
+    store(disk, COPIED_NAME, Some(&Copied::in_term(term)))
+}
 
 /// Both files.
 pub struct EvidenceFiles {
@@ -46,7 +52,7 @@ impl EvidenceFiles {
         copied.stored.inspect(|it| node.restore_copied(*it));
         evidence.stored.iter().for_each(|it| node.answers().restore_evidence(it.clone()));
         node.evidence().inspect(|_| log::warn!("{advice}"));
-        // The next start will not recognize the copy again.
+        // A snapshot may soon replace the log in which this start has found the gap.
         copied.follow(Instant::default(), node.copied(), node.copied().is_some());
         copied.finish();
         Ok(EvidenceFiles { evidence, copied })

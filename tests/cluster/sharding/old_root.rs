@@ -1,6 +1,7 @@
 //! A root whose voters all start from copies of their directories, while the other group is down.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use crate::support::cluster::Cluster;
@@ -17,8 +18,19 @@ fn await_reply(cluster: &Cluster, command: &str, text: &str) {
     until(text, || reply(cluster, 1, command).find(text));
 }
 
+fn start_and_kill(root: &mut Cluster, id: usize) {
+    root.start_node(id);
+    root.kill(id);
+}
+
+fn start_with_port_in_use(root: &mut Cluster, id: usize) {
+    let _listener = TcpListener::bind(root.peer_address(id)).unwrap();
+    let log = root.try_start_node(id).unwrap_err().stderr;
+    assert!(log.contains("are a copy"), "{log}");
+}
+
 /// Returns the root after it has run on the copies, been restarted, and reached the other group.
-fn restarted_on_copies(are_old: bool) -> [Cluster; 2] {
+fn restarted_on_copies(are_old: bool, first_start: fn(&mut Cluster, usize)) -> [Cluster; 2] {
     let (mut root, mut other) = (Cluster::start(3), Cluster::start(1));
     succeeds(kvorum().args(["shard", "add", other.address(1), "-u", &root.servers()]));
     let copy = |root: &mut Cluster| {
@@ -42,8 +54,7 @@ fn restarted_on_copies(are_old: bool) -> [Cluster; 2] {
     for id in 1..=3 {
         fs::remove_dir_all(root.data(id)).unwrap();
         fs::rename(root.data(id).with_extension("copy"), root.data(id)).unwrap();
-        root.start_node(id);
-        root.kill(id);
+        first_start(&mut root, id);
     }
     // Then once with the skipped indexes in its log, and once with a snapshot after them.
     for command in ["SET key 1", "SAVE"] {
@@ -63,14 +74,20 @@ mod slow {
 
     #[test]
     fn old_copies_are_recognized_after_restarts() {
-        let [root, other] = restarted_on_copies(true);
+        let [root, other] = restarted_on_copies(true, start_and_kill);
         await_reply(&root, "SET key 2", "older data");
         assert!(reply(&other, 1, "ACL USERS").contains("ada"));
     }
 
     #[test]
+    fn old_copies_are_recognized_after_a_failed_start() {
+        let [root, _other] = restarted_on_copies(true, start_with_port_in_use);
+        await_reply(&root, "SET key 2", "older data");
+    }
+
+    #[test]
     fn current_copies_keep_serving() {
-        let [root, other] = restarted_on_copies(false);
+        let [root, other] = restarted_on_copies(false, start_and_kill);
         await_reply(&root, "ACL SETUSER bob", "+OK");
         await_reply(&other, "ACL USERS", "bob");
     }

@@ -20,6 +20,7 @@ use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, W
 use kvorum_storage::{dirty_flag, hash_secret, history_id, last_stop, origin};
 
 use super::repair::repair;
+use crate::reactor::store_copied;
 use crate::service_manager::ServiceManager;
 use crate::startup::error::ServeError;
 use crate::workers::archive_location;
@@ -199,12 +200,13 @@ fn distrust_copy(shared: &Arc<dyn Disk>, own: NodeId, recovery: &mut Recovery) {
             disk.path("").display(),
             recovery.last_index()
         );
-        stored = dirty_flag::store(disk, recovery.flag);
+        stored = dirty_flag::store(disk, recovery.flag).and(store_copied(disk, recovery.term()));
     }
     if is_copy && recovery.members().is_some_and(|it| it.voters().all(|voter| voter.id == own)) {
         stored = stored.and(archive_location::note_copy(Arc::clone(shared)));
     }
-    // On a full disk, the next start comes to the same result.
+    // No later start recognizes the copy, so the renewal comes last. On a full disk, the next start
+    // comes to the same result.
     if let Err(error) = stored.and_then(|()| origin::renew(disk)) {
         log::debug!("cannot write {}: {error}", disk.path(origin::NAME).display());
     }
