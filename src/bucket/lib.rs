@@ -29,5 +29,6 @@ pub use address::Address;
 pub use client::{Bucket, Retries};
 pub use download::Download;
 pub use error::{Error, ErrorKind};
+pub use marker::Marker;
 pub use objects::{Object, PAGE_KEYS};
 pub use upload::Upload;

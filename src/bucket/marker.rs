@@ -4,17 +4,47 @@
 //! Only a deletion shows such a key whether an object exists: the response then has its version ID.
 //! So each name gets a *marker*, a small object that a check deletes and creates again.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use ureq::http::Method;
 
 use crate::address::Address;
 use crate::client::{Bucket, Call};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::objects::DELETE;
 use crate::xml;
 
 /// The directory of the markers, next to their objects.
 const DIRECTORY: &str = ".kvorum-names";
 const TEXT: &[u8] = b"This object keeps kvorum from replacing the object with the same name.\n";
+
+/// The marker of one name. All attempts to upload an object share it, so that the marker of a
+/// failed attempt does not refuse the next one.
+#[derive(Clone, Default)]
+pub struct Marker {
+    is_own: Arc<AtomicBool>,
+}
+
+impl Marker {
+    /// Creates the marker.
+    pub(crate) fn create(&self, bucket: &Bucket, address: &Address) -> Result<(), Error> {
+        self.is_own.store(true, Ordering::Relaxed);
+        bucket.mark(address)
+    }
+
+    /// Fails if another upload has created the marker.
+    pub(crate) fn check(&self, bucket: &Bucket, address: &Address) -> Result<(), Error> {
+        if self.is_own.load(Ordering::Relaxed) || !bucket.is_marked(address)? {
+            return Ok(());
+        }
+        let message = format!(
+            "{address} already exists, or a failed upload or a deleted object has left its marker; \
+             choose another name, or use a key that may read"
+        );
+        Err(Error::new(ErrorKind::Exists, message))
+    }
+}
 
 /// Whether the ID of a version or an upload has Garage's form, 32 bytes in hexadecimal.
 pub(crate) fn is_id_of_garage(id: &str) -> bool {
@@ -27,13 +57,13 @@ fn marker_of(address: &Address) -> Address {
 
 impl Bucket {
     /// Creates the marker of a name.
-    pub(crate) fn mark(&self, address: &Address) -> Result<(), Error> {
+    fn mark(&self, address: &Address) -> Result<(), Error> {
         self.put(&marker_of(address), TEXT)
     }
 
     /// Whether a name has a marker. Garage reports a deleted one for another day, so a retry or an
     /// interruption between the two requests does not free the name.
-    pub(crate) fn is_marked(&self, address: &Address) -> Result<bool, Error> {
+    fn is_marked(&self, address: &Address) -> Result<bool, Error> {
         let is_marked = self.delete_and_report(&marker_of(address))?;
         if is_marked {
             self.mark(address)?;

@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::client::{Bucket, Call, Condition};
 use crate::error::{Error, ErrorKind};
 use crate::http::header;
-use crate::marker::is_id_of_garage;
+use crate::marker::{Marker, is_id_of_garage};
 use crate::xml;
 
 const UPLOAD: (&str, &str) = ("upload", "s3:PutObject");
@@ -113,8 +113,8 @@ pub struct Upload {
     address: Address,
     /// The refusal of the listing, if the key cannot list.
     denial: Option<Error>,
-    /// Whether the name gets a marker if the server is Garage.
-    wants_marker: bool,
+    /// The marker that the name gets if the server is Garage.
+    marker: Option<Marker>,
     /// Whether the marker takes the place of the listing and of `If-None-Match`.
     relies_on_marker: bool,
     /// Whether a response has had an ID in Garage's form.
@@ -133,7 +133,7 @@ impl Upload {
             bucket: bucket.clone(),
             address,
             denial,
-            wants_marker: false,
+            marker: None,
             relies_on_marker: false,
             is_on_garage: false,
             part_bytes: PART_BYTES_MIN,
@@ -147,8 +147,8 @@ impl Upload {
     /// Lets a key that may only write create the object on Garage, and keeps such keys from
     /// replacing it. The name then stays taken even if the object is deleted.
     #[must_use]
-    pub fn with_marker(mut self) -> Upload {
-        self.wants_marker = true;
+    pub fn with_marker(mut self, marker: &Marker) -> Upload {
+        self.marker = Some(marker.clone());
         self
     }
 
@@ -199,7 +199,7 @@ impl Upload {
         }
         if self.relies_on_marker {
             self.persist(Upload::refuse_marked, &mut || {})?;
-            self.persist(|it| it.bucket.mark(&it.address), &mut || {})?;
+            self.persist(Upload::mark, &mut || {})?;
         }
         let bytes = self.sent_bytes + self.part.len() as u64;
         let created = match is_in_parts {
@@ -216,14 +216,18 @@ impl Upload {
             created => created?,
         }
         // This key needs no marker, but the next one may not be able to list.
-        if self.wants_marker && self.is_on_garage && !self.relies_on_marker {
-            self.persist(|it| it.bucket.mark(&it.address), &mut || {})?;
+        if self.is_on_garage && !self.relies_on_marker {
+            self.persist(Upload::mark, &mut || {})?;
         }
         Ok(())
     }
 
     fn refuse_marked(&mut self) -> Result<(), Error> {
-        if self.bucket.is_marked(&self.address)? { Err(exists(&self.address)) } else { Ok(()) }
+        self.marker.as_ref().map_or(Ok(()), |it| it.check(&self.bucket, &self.address))
+    }
+
+    fn mark(&mut self) -> Result<(), Error> {
+        self.marker.as_ref().map_or(Ok(()), |it| it.create(&self.bucket, &self.address))
     }
 
     /// Without a listing, fails unless the server refuses to `create` an object that exists. A
@@ -242,7 +246,7 @@ impl Upload {
         match replaced {
             Err(Error { kind: ErrorKind::Exists, .. }) => Ok(()),
             Ok(())
-                if self.wants_marker
+                if self.marker.is_some()
                     && probe.is_on_garage
                     && self.bucket.delete_and_report(&probe.address)? =>
             {

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::thread;
 
-use kvorum_bucket::{Address, ErrorKind, Upload};
+use kvorum_bucket::{Address, ErrorKind, Marker, Upload};
 use kvorum_protocol::shards::Map;
 use kvorum_storage::disk::SingleFile;
 use kvorum_storage::snapshot::{
@@ -87,8 +87,9 @@ pub(crate) fn upload<T>(
     write: impl Fn(&mut Upload) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let (bucket, mut attempts) = (object::open_for_new(path, address)?, 1..ATTEMPTS_MAX);
+    let marker = Marker::default();
     let attempt = || -> Result<T, Error> {
-        let mut upload = bucket.upload(address).map_err(BackupError::Bucket)?.with_marker();
+        let mut upload = bucket.upload(address).map_err(BackupError::Bucket)?.with_marker(&marker);
         let written = write(&mut upload)?;
         upload.finish().map_err(BackupError::Bucket)?;
         Ok(written)

@@ -93,6 +93,30 @@ fn a_key_that_may_only_write_takes_each_name_once_on_garage() {
 }
 
 #[test]
+fn only_the_command_that_has_left_a_marker_may_try_again_on_garage() {
+    let (bucket, [_, cluster]) = (Bucket::like_garage(), small_and_large());
+    let backup = |key| upload(&bucket, &cluster, "backup", key);
+    let fail_once = |fault| {
+        let mut fault = Some(fault);
+        bucket.set_faults(move |it| {
+            it.is_listing()
+                .then_some(DENIED)
+                .or(fault.take_if(|_| it.is_completion() && !it.path.contains(".kvorum-")))
+        });
+    };
+    fail_once(Fault::Error(409, "OperationAborted"));
+    succeeds(&mut backup("retried.kv"));
+    succeeds(&mut bucket.command("snapshot verify s3://backups/retried.kv"));
+    assert_has(&error_of(&mut backup("retried.kv")), "already exists");
+
+    fail_once(Fault::Error(400, "QuotaExceeded"));
+    assert_has(&error_of(&mut backup("failed.kv")), "QuotaExceeded");
+    assert_has(&error_of(&mut backup("failed.kv")), "a failed upload");
+    bucket.heal();
+    succeeds(&mut backup("failed.kv"));
+}
+
+#[test]
 fn a_server_may_protect_objects_only_from_small_uploads() {
     let (bucket, [small, large]) = (Bucket::in_memory(), small_and_large());
     put(&bucket, "old.kv", b"old");
