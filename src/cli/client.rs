@@ -205,7 +205,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
         }
         return writeln!(Stdout, "OK");
     }
-    // Use the plain SET request where possible, because older servers support nothing else.
+    // The plain SET request is cheaper than the command.
     if options == SetOptions::default() {
         connected.calls().set(key, value).map_err(ClientError::Call)?;
     } else if let SetOutcome::Conflict(version) =

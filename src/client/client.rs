@@ -107,8 +107,6 @@ impl Client {
                     self.learn(server, &line);
                     return Ok(());
                 }
-                // The server is up but does not support MEMBERS.
-                Err(error) if matches!(error.cause(), Cause::UnknownCommand) => return Ok(()),
                 Ok(_) => last = Some(wrong_answer(ErrorKind::NotApplied).at(server)),
                 // A permanent rejection is more informative than an unreachable server.
                 Err(_) if last.as_ref().is_some_and(Error::is_lasting) => {}
@@ -354,7 +352,7 @@ impl Client {
         }
         let map = match calls.direct().fetch_map() {
             Ok((_, map)) => map,
-            // The release or the cluster version has no sharding.
+            // The cluster version has no sharding.
             Err(error) if is_unsupported(&error) && !self.cluster.home.is_sharded() => None,
             Err(error) => return Err(error),
         };
@@ -409,5 +407,5 @@ fn read_members(reply: Reply) -> Result<MembersLine, Error> {
 }
 
 fn is_unsupported(error: &Error) -> bool {
-    matches!(error.cause(), Cause::UnknownCommand | Cause::CommandFailed | Cause::BadRequest)
+    matches!(error.cause(), Cause::CommandFailed | Cause::BadRequest)
 }

@@ -206,12 +206,6 @@ impl Home {
                     };
                     return Err(Failure::Refused { code: Some(ErrorCode::Denied), message });
                 }
-                Response::Error { code: ErrorCode::UnknownCommand, .. } => {
-                    let message = "this server's release does not support users; connect without \
-                        a user and password";
-                    let code = Some(ErrorCode::Denied);
-                    return Err(Failure::Refused { code, message: message.into() });
-                }
                 response => return Err(refused(&response)),
             }
         }
@@ -224,7 +218,6 @@ impl Home {
         let Response::Members(line) = response else { return Err(refused(&response)) };
         length += bytes;
         if self.is_aware {
-            // An older release rejects the command, and is not sharded either.
             let Some((_, bytes)) = answer_to(AWARE_ID, &received[length..])? else {
                 return Ok(None);
             };

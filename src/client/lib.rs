@@ -93,8 +93,8 @@
 //! - The pop's session expires or is evicted before the retry.
 //! - [`Options::exactly_once`] is off, and the connection breaks or the leader changes.
 //! - The reply is no longer cached ([`Cause::ReplyGone`]), and the pop was part of a `command`, a
-//!   transaction, a script or a pipeline, or the cluster version is below 6. For those, each node
-//!   caches the latest 64 MiB of replies, outside snapshots.
+//!   transaction, a script or a pipeline. For those, each node caches the latest 64 MiB of replies,
+//!   outside snapshots.
 //!
 //! # Sharded stores
 //!

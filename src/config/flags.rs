@@ -56,8 +56,8 @@ pub struct SettingFlags {
           default_missing_value = "true", help_heading = "Consul")]
     pub dns_anonymous: Option<String>,
 
-    /// Database that Consul's keys share with Redis clients; must match on all nodes [default: one
-    /// of their own, or 0 in a store from before 0.1.6]
+    /// Database that Consul's keys share with Redis clients; must match on all nodes [default: the
+    /// one that the store has recorded, or else one of their own]
     #[arg(long, value_name = "N", help_heading = "Consul")]
     pub consul_database: Option<String>,
 

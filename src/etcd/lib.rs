@@ -19,6 +19,6 @@ pub use error::{Code, Error};
 pub use key_range::KeyRange;
 pub use keyspace::{
     Change, KeyCounter, Keyspace, LeaseTime, Restore, Scan, Stats, Storage, StorageMut, Totals,
-    View, Writer, counts_repetitions,
+    View, Writer,
 };
 pub use write::{Write, decode_reply};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use kvorum_client::{Options, Value};
 use kvorum_core::shards::FORMING;
 use kvorum_placement::{Group, Member, Placement, Report, Survey};
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::shards::{Message as _, ROOT, Status};
 use kvorum_protocol::{MembersLine, Quorum};
 
@@ -74,10 +73,6 @@ impl Connection {
                 "the next placement is invalid; report this as a bug".into(),
             ));
         }
-        if placement.needs_version_10() && !stored.placement.iter().any(Placement::needs_version_10)
-        {
-            self.check_version(&stored.members)?;
-        }
         let encoded = placement.encode_to_vec();
         let reply = self.root.command(&[b"SHARD", b"PLACE", &stored.encoded, &encoded])?;
         let is_replaced = reply == Value::Integer(1);
@@ -86,21 +81,6 @@ impl Connection {
             stored.encoded = encoded;
         }
         Ok(is_replaced)
-    }
-
-    /// Returns the rules that all members of the root support.
-    pub fn rules(&self, line: &MembersLine) -> Result<Rules, Error> {
-        let leader = line.leader.and_then(|id| line.members.get(id)).ok_or(Error::NoLeader)?;
-        Ok(Rules::of(self.root.accepted_version(&leader.client)?))
-    }
-
-    fn check_version(&self, line: &MembersLine) -> Result<(), Error> {
-        if self.rules(line)?.places_learners {
-            return Ok(());
-        }
-        let message = "learners and differing numbers of voters need cluster version 10; upgrade \
-                       all machines, and remove their --hold-cluster-version";
-        Err(Error::Refused(message.to_owned()))
     }
 
     /// Returns the connection to a group of the last survey.

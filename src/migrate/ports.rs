@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use kvorum_client::Client;
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 
 use crate::Notify;
 use crate::groups::Groups;
@@ -45,13 +44,6 @@ impl Port {
             )));
         }
         let target = Target::connect(groups)?;
-        let version = target.cluster_version();
-        if !Rules::of(version).includes(RELEASE_0_1_3) {
-            return Err(Error::fatal(format!(
-                "{name} clients need cluster version {RELEASE_0_1_3}, and the target has \
-                 {version}; upgrade all members, and remove --hold-cluster-version"
-            )));
-        }
         target.check_writable()?;
         Ok(target)
     }

@@ -321,14 +321,6 @@ impl Placement {
         running.map(|it| address_in_range(&self.host(it).client, group.number)).collect()
     }
 
-    /// Whether release 0.1.3 cannot change this placement.
-    #[must_use]
-    pub fn needs_version_10(&self) -> bool {
-        let has_learner = |group: &Group| group.members.iter().any(|it| it.goal() == Goal::Learner);
-        self.machines.iter().any(|machine| machine.is_learner)
-            || self.groups[1..].iter().any(|it| it.default_voters.is_some() || has_learner(it))
-    }
-
     /// Returns the number of voters that a group should have.
     #[must_use]
     pub fn voters_of(&self, group: &Group) -> usize {

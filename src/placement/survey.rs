@@ -50,7 +50,7 @@ pub struct Report {
     pub space: SpaceReport,
 }
 
-/// The figures of a group for the limits of the disks and the floor. Release 0.1.3 sends none.
+/// The figures of a group for the limits of the disks and the floor.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct SpaceReport {
     /// The size of the data, as the disk limit counts it.

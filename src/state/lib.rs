@@ -29,7 +29,6 @@ pub mod store;
 mod watch;
 pub mod zero_copy;
 
-pub use kvorum_etcd::counts_repetitions;
 use std::cell::Cell;
 use store::tier::Waiter;
 

@@ -15,7 +15,7 @@ use crate::store::{Item, Store};
 pub const FOUNDING_ENTRY: LogIndex = LogIndex(2);
 
 /// The key of an empty item that each `SWAPDB` writes, before the byte of the store index.
-pub const SWAP_PREFIX: &[u8] = b"swap:";
+const SWAP_PREFIX: &[u8] = b"swap:";
 
 fn item<'a>(store: &'a Store, name: &str) -> Option<&'a Item> {
     store.databases.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?

@@ -2,18 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
-use kvorum::client::{Client, ListEnd, Options, Reply};
-use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::command::{Transaction, TransactionBuilder};
-use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
+use kvorum::client::{Client, ListEnd, Options};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
-use crate::support::{PATIENCE, deadline, program, until};
+use crate::support::{PATIENCE, until};
 
 /// Sorted, and as `export` writes them. 4102444800000 is in the year 2100.
 const LINES: [&str; 6] = [
@@ -142,63 +139,6 @@ fn a_stream_of_many_pieces_survives_backup_and_restore() {
     }
 }
 
-/// Sends the requests of the command line whose newest cluster version is 3.
-#[test]
-fn an_older_command_line_gets_no_backup_without_the_collections() {
-    let setup = Setup::new(&[]);
-    setup.output("cli SADD set member");
-    let mut connection = setup.server.binary();
-    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
-    connection.call(head, &Request::Read(Read::Length(b"kvorum")), deadline()).unwrap();
-    let reply = connection.call(head, &Request::Snapshot, deadline()).unwrap();
-    let Reply::Error { code: ErrorCode::BadRequest, message } = reply else { panic!("{reply:?}") };
-    assert!(message.ends_with("upgrade the command line"), "{message}");
-}
-
-#[test]
-fn the_release_of_version_4_makes_backups_until_there_is_a_collection() {
-    makes_backups_until(4, "cli SET k v", "cli SADD set member");
-}
-
-#[test]
-fn the_release_of_version_5_makes_backups_until_there_is_a_stream() {
-    // A list that takes several items of the snapshot.
-    let long_list = format!("cli RPUSH k{}", format!(" {}", "x".repeat(200)).repeat(500));
-    makes_backups_until(5, &long_list, "cli XADD stream * f v");
-}
-
-/// Sends the requests of the command line whose newest cluster version is `version`, after a write
-/// that it can read, and after one that it cannot.
-fn makes_backups_until(version: u8, readable: &str, unreadable: &str) {
-    /// After the chunk header, the format version and the cluster id.
-    const CLUSTER_VERSION_AT: usize = 32 + 4 + 8;
-    let setup = Setup::new(&[]);
-    setup.output("cli LOCK job 3600000 me");
-    setup.output(readable);
-    let mut empty = Vec::new();
-    TransactionBuilder::default().encode(&mut empty);
-    let begin = || {
-        let mut connection = setup.server.binary();
-        let (level, min_version) = (Some(Quorum::Majority), LogIndex(u64::from(version) - 4));
-        let head = RequestHead { level, min_version, ..RequestHead::default() };
-        let read = Request::Read(Read::Transaction(Transaction::decode(&empty).unwrap()));
-        connection.call(head, &read, deadline()).unwrap();
-        (connection.call(head, &Request::Snapshot, deadline()).unwrap(), connection)
-    };
-    let (Reply::Number(index), mut connection) = begin() else { panic!("no snapshot") };
-    let read = SnapshotRead { index: LogIndex(index), offset: 0, bytes_max: 1 << 18 };
-    let reply = connection.call(RequestHead::default(), &Request::SnapshotRead(read), deadline());
-    let Ok(Reply::SnapshotPart { bytes, .. }) = reply else { panic!("{reply:?}") };
-    assert_eq!(bytes[CLUSTER_VERSION_AT..][..2], [version, 0]);
-    fs::write(setup.directory.path().join("backup"), bytes).unwrap();
-    let exported = setup.sorted("export --keys-only --include-leased --from backup -");
-    assert!(exported.len() >= 2, "{exported:?}");
-    assert_eq!(exported, setup.sorted("export --keys-only --include-leased -"));
-
-    setup.output(unreadable);
-    std::assert_matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. });
-}
-
 #[test]
 fn the_command_line_prints_the_replies_of_collections() {
     let setup = Setup::new(&[]);
@@ -253,51 +193,6 @@ fn large_arrays_are_changed_in_place_and_replayed() {
     setup.server.kill();
     setup.server.start_again();
     assert_eq!(setup.output("export --keys-only -"), before);
-}
-
-mod previous_release {
-    use super::*;
-
-    mod programs {
-        use super::*;
-
-        #[test]
-        fn release_0_1_2_gets_only_backups_that_it_can_restore() {
-            let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
-            let setup = Setup::new(&[]);
-            let backup = |name: &str| {
-                let mut command = Command::new(&old);
-                command.args(["backup", name, "--servers", setup.server.address()]);
-                command.current_dir(&setup.directory).run()
-            };
-            setup.output("cli XADD s 1 f v");
-            setup.output("cli XGROUP CREATE s g 0");
-            setup.output("cli XREADGROUP GROUP g c STREAMS s >");
-            let mut client = Resp::connect(setup.server.address());
-            client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
-            client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
-            assert!(client.next().starts_with(':'));
-            assert!(backup("old").status.success());
-            setup.output("snapshot verify old");
-            let bytes = fs::read(setup.directory.path().join("old")).unwrap();
-            let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
-            assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
-
-            client.ask(&["RPUSH", "large", &"x".repeat(17 << 20)]);
-            assert!(
-                String::from_utf8_lossy(&backup("large").stderr).contains("upgrade the command")
-            );
-            client.ask(&["DEL", "large"]);
-
-            setup.output("cli XNACK s g FAIL IDS 1 1-0");
-            let refused = backup("released");
-            let message = String::from_utf8_lossy(&refused.stderr);
-            assert!(
-                !refused.status.success() && message.contains("upgrade the command line"),
-                "{message}"
-            );
-        }
-    }
 }
 
 #[test]

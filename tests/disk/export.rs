@@ -5,8 +5,9 @@ use std::process::{Output, Stdio};
 
 use kvorum::client::{Client, Options, Reply};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::limits::EXPORTS_MAX;
-use kvorum_protocol::{LogIndex, Quorum, Read, Request, SnapshotRead};
+use kvorum_protocol::{ErrorCode, Quorum, Read, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Process, Run as _};
@@ -275,33 +276,25 @@ fn exports_and_backups_have_their_own_permissions() {
     }
 }
 
-/// Sends the requests of the command line whose newest cluster version is 3.
 #[test]
-fn the_previous_command_line_receives_a_snapshot_that_it_can_parse() {
-    /// After the chunk header, the format version and the cluster id.
-    const CLUSTER_VERSION_AT: usize = 32 + 4 + 8;
-    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
-    let value = "v".repeat(1_500_000);
-    let commands = format!("SET a {value}; SET b 1 PXAT {LATER}; SWAPDB 0 1; LOCK job 3600000 me");
-    ask(&mut Resp::connect(server.address()), &commands);
-    let mut connection = server.binary();
-    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
-    let mut call = |request: Request<'_>| connection.call(head, &request, deadline()).unwrap();
-    call(Request::Read(Read::Length(b"kvorum")));
-    let Reply::Number(index) = call(Request::Snapshot) else { panic!("no snapshot") };
-    let (mut snapshot, mut total) = (Vec::new(), u64::MAX);
-    while (snapshot.len() as u64) < total {
-        let (index, offset) = (LogIndex(index), snapshot.len() as u64);
-        let reply = call(Request::SnapshotRead(SnapshotRead { index, offset, bytes_max: 1 << 18 }));
-        let Reply::SnapshotPart { total_bytes, bytes, .. } = reply else { panic!("{reply:?}") };
-        snapshot.extend(bytes);
-        total = total_bytes;
-    }
-    assert_eq!(snapshot[CLUSTER_VERSION_AT..][..2], [3, 0]);
-    let path = file(&directory, "backup");
-    fs::write(&path, snapshot).unwrap();
-    let export = "export --skip-unsupported -";
-    assert!(lines(&server, &format!("{export} --from {path}")) == lines(&server, export));
+fn a_command_line_that_cannot_read_the_snapshot_is_told_to_upgrade() {
+    let (mut builder, mut announcement) = (TransactionBuilder::default(), Vec::new());
+    builder.otherwise(0, [&b"CLUSTER-VERSION"[..], b"11"].into_iter());
+    builder.encode(&mut announcement);
+    let read = Request::Read(Read::Transaction(Transaction::decode(&announcement).unwrap()));
+    let snapshot = |flags: &[&str]| {
+        let server = Server::start(flags);
+        let mut connection = server.binary();
+        let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+        connection.call(head, &read, deadline()).unwrap();
+        connection.call(head, &Request::Snapshot, deadline()).unwrap()
+    };
+    std::assert_matches!(snapshot(&["--hold-cluster-version=11"]), Reply::Number(_));
+    std::assert_matches!(
+        snapshot(&[]),
+        Reply::Error { code: ErrorCode::BadRequest, message }
+            if message.ends_with("upgrade the command line")
+    );
 }
 
 #[test]

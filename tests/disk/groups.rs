@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kvorum::core::Recovery;
 use kvorum::disk::FileDisk;
-use kvorum::snapshot::{self, Downgrade, encode_table};
-use kvorum_protocol::cluster_version::{ETCD, SHARDS};
+use kvorum::snapshot::{self, encode_table};
+use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::{Group, Map, Message as _, RECORD_KEY, Record, hash_slot};
 use kvorum_protocol::{
@@ -131,19 +131,4 @@ fn a_restore_needs_a_group_and_leaves_the_store() {
         let map = snapshot::verify_backup(&disk, name).unwrap().remove(0).map.unwrap();
         assert!(map.own == 2 && map.store != 7 && !has(&fs::read(&path).unwrap(), SECRET));
     }
-}
-
-#[test]
-fn an_older_command_line_gets_no_record_and_no_part_of_a_store() {
-    let downgrade = |snapshot: Vec<u8>| {
-        let directory = directory_with(&snapshot);
-        let (disk, mut bytes) = (FileDisk::open_read_only(directory.path()), Vec::new());
-        let mut downgrade = Downgrade::open(&disk, "backup", ETCD).unwrap()?;
-        while downgrade.append_next(&mut bytes).unwrap() {}
-        Some(bytes)
-    };
-    assert!(downgrade(snapshot_of(1, true)).is_none());
-    let whole = downgrade(snapshot_of(1, false)).unwrap();
-    let (code, summary) = run(directory_with(&whole).path(), "snapshot verify backup");
-    assert!(code == 0 && summary.contains(" keys=2 ") && !has(&whole, SECRET), "{summary}");
 }

@@ -163,13 +163,12 @@ mod slow {
     use super::*;
 
     #[test]
-    fn a_target_that_is_full_held_or_split_is_refused() {
+    fn a_target_that_is_full_or_split_is_refused() {
         let (_source, address) = memcached(&[]);
         fill(&mut Raw::connect(&address), 4000);
         let full = Server::start(&["--memory-max", "1mb"]);
         import(&full, &address, 1, "of --memory-max are free");
         import(&full, &format!("{address} --ignore-memory-max"), 1, "is incomplete");
-        import(&Server::start(&["--hold-cluster-version", "8"]), &address, 1, "the target has 8");
         let store = Store::start(&[1, 1]);
         store.move_key("a", 2);
         let output = store.command(&["import", "--from", &format!("memcached://{address}")]).run();

@@ -127,10 +127,9 @@ pub(crate) fn map_of_groups(
     connection: &mut Connection,
     flags: &ClientFlags,
 ) -> Result<Option<Map>, ServerError> {
-    use ErrorCode::{BadRequest, Denied, UnknownCommand};
     let map = match ask(connection, flags, "MAP")? {
-        // Older servers refuse the command.
-        Reply::Error { code: UnknownCommand | BadRequest | Denied, .. } => None,
+        // The cluster version may lack sharding, or the user the permission.
+        Reply::Error { code: ErrorCode::BadRequest | ErrorCode::Denied, .. } => None,
         reply => decode_map(reply)?,
     };
     Ok(map.filter(|map| map.groups.len() > 1))

@@ -210,18 +210,9 @@ fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, Se
     // past every key that has expired.
     let mut scratch = Vec::new();
     let read = Read::Transaction(announcement(&mut scratch));
-    // A server of version 6 ignores the announced version, and takes a `min_version` of 0 or 1 for
-    // an older release. So the read is repeated with the index of the first reply, at least 2.
-    let mut head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
-    head.min_version = LogIndex(1);
-    for _ in 0..2 {
-        let reply = connection.call(head, &Request::Read(read), flags.deadline());
-        let version = |reply: &Reply| match reply {
-            Reply::Value { version, .. } => Some(*version),
-            _ => None,
-        };
-        head.min_version = refusal(reply?, version)?;
-    }
+    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    let reply = connection.call(head, &Request::Read(read), flags.deadline())?;
+    refusal(reply, |reply| matches!(reply, Reply::Value { .. }).then_some(()))?;
     Ok(connection)
 }
 

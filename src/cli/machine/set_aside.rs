@@ -52,11 +52,6 @@ pub(super) fn discard(flags: &PlanFlags, ids: &[u32]) -> Result<(), Error> {
     let mut connection = Connection::open(flags.common.client.seeds()?)?;
     let stored = connection.read()?;
     let placement = stored.required()?.clone();
-    if !connection.rules(&stored.members)?.lists_set_aside_members {
-        let message = "machines list the members that they have set aside from cluster version 11 \
-                       on; upgrade all machines, and remove their --hold-cluster-version";
-        return Err(Error::Refused(message.to_owned()));
-    }
     if let Some(id) = ids.iter().find(|id| placement.machine(**id).is_none()) {
         return Err(Error::Refused(format!(
             "the store has no machine {id}; see `kvorum machine list`"

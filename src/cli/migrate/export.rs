@@ -57,7 +57,7 @@ pub(crate) struct ExportFlags {
     /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
     pub(super) no_expiry: bool,
-    /// Write only the JSON lines that have a key, for other programs and releases before 0.1.6
+    /// Write only the JSON lines that have a key, for programs that expect one on every line
     #[arg(long, conflicts_with_all = ["to", "finish"])]
     pub(super) keys_only: bool,
     /// Accept a backup of only one group, or groups whose function libraries differ

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use kvorum_client::{Connection, Reply, RequestId, Value};
-use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
+use kvorum_commands::{ExportCommand, ExportOptions};
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_state::store::search::Catalog;
@@ -92,7 +92,7 @@ fn each_group(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
 enum Source {
     /// The server has begun an export on this connection.
     Server(Box<Connection>),
-    /// The server is too old, or denies `EXPORT`. A user may still export from a backup.
+    /// The server lacks `EXTRAS`, or denies `EXPORT`. A user may still export from a backup.
     Snapshot { refusal: Option<String> },
 }
 
@@ -102,11 +102,6 @@ fn begin(mut connection: Connection, flags: &ExportFlags) -> Result<Source, Serv
     let request = ExportCommand::Begin(options(flags)).request(&mut scratch);
     let reply = connection.call(RequestHead::default(), &request, deadline);
     match reply? {
-        Reply::Value { value, .. }
-            if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
-        {
-            Ok(Source::Snapshot { refusal: None })
-        }
         Reply::Error { code: ErrorCode::BadRequest, .. } => {
             let refusal = "an export from a release before 0.1.6 needs +backup; grant it, or use \
                            the kvorum command of that release";

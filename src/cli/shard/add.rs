@@ -235,13 +235,14 @@ impl Candidate {
         // The invitation lacks the version of the secret.
         secret::share((ROOT, root), store, (number, &self.remote))?;
         // A rotation does not reach a group of which the root has yet to learn.
-        let follow_rotation = || match secret::of(ROOT, root, store)? {
-            Some(secret) if secret.text != known => {
-                let former = std::mem::replace(&mut known, secret.text);
-                let remote = as_group(options, &addresses(&self.status.group), &former)?;
-                secret::share((ROOT, root), store, (number, &remote))
+        let follow_rotation = || {
+            let current = secret::of(ROOT, root, store)?.text;
+            if current == known {
+                return Ok(());
             }
-            _ => Ok(()),
+            let former = std::mem::replace(&mut known, current);
+            let remote = as_group(options, &addresses(&self.status.group), &former)?;
+            secret::share((ROOT, root), store, (number, &remote))
         };
         Ok((number, wait_until_known(root, number, follow_rotation)?))
     }

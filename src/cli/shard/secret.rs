@@ -24,8 +24,7 @@ pub(super) fn rotate(flags: &Flags) -> Result<(), Error> {
     let groups = groups.join(", ");
     if secret_version == before {
         return Err(Error::Shard(format!(
-            "the secret is replaced once the store is complete and all groups run cluster version \
-             9; it waits for group {groups}"
+            "the secret is replaced once the store is complete; it waits for group {groups}"
         )));
     }
     if !lacking_secret.is_empty() {
@@ -43,9 +42,8 @@ pub(super) fn await_rotation(root: &Remote) -> Result<(), Error> {
     let lacking = wait(root, Instant::now() + ROTATION_WAIT)?.lacking_secret;
     if let Some(group) = lacking.first() {
         warn(format_args!(
-            "warning: group {group} is down or below cluster version 9, so the secret of \
-             the removed nodes is not yet replaced everywhere; `kvorum shard rotate-secret` \
-             shows when it is"
+            "warning: group {group} is down, so the secret of the removed nodes is not yet \
+             replaced everywhere; `kvorum shard rotate-secret` shows when it is"
         ));
     }
     Ok(())

@@ -88,7 +88,7 @@ pub(super) fn has_unfit(named: &[Row], rows: &[Row]) -> bool {
 }
 
 pub(super) fn of(row: &Row) -> Conditions {
-    // A member of release 0.1.3 has only this field, which also shows the state without a delay.
+    // Unlike the conditions, this field shows the state without a delay.
     let of_tiering = match row.field("tiering") {
         Some("disk_full") => Condition::ValueDiskFull.row().name,
         Some("memory_full") => Condition::FloorFull.row().name,

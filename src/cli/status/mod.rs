@@ -106,7 +106,9 @@ enum Answer {
 impl Row {
     fn ask(server: &str, client: &Client, options: &Options) -> (Answer, Option<MembersLine>) {
         match client.status(server) {
-            Ok(status) => (Answer::Status(status), ask_members(server, options)),
+            Ok(status) => {
+                (Answer::Status(versions::with_column(status)), ask_members(server, options))
+            }
             Err(error) => {
                 let is_running = error.is_lasting() || error.message().is_some();
                 let reason = format!("{server}: {}", explain(error));
@@ -197,7 +199,6 @@ fn query(mut to_ask: Vec<String>, client: &Client, options: &Options) -> Vec<Row
         to_ask = unasked(&rows);
     }
     identify_silent(&mut rows);
-    versions::complete(&mut rows);
     rows
 }
 

@@ -2,33 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_machine::replies::member_versions;
-use kvorum_protocol::cluster_version::{NEWEST, features_above, first_release};
+use kvorum_machine::replies::{member_versions, pairs};
+use kvorum_protocol::cluster_version::{NEWEST, first_release};
 
-use super::{Answer, Row};
+use super::Row;
 
 const HOLD: &str = "--hold-cluster-version";
 
 const HOLD_FIELD: &str = "cluster_version_hold";
 
-/// Adds two fields to the rows of one cluster: `release` where a member is too old to report it,
-/// and `version`, which combines the release and the cluster version in one narrow column.
-pub(super) fn complete(rows: &mut [Row]) {
-    for at in 0..rows.len() {
-        let mut fields = String::new();
-        let reported = rows[at].field("release");
-        let Some(release) = reported.or_else(|| first_release(accepted_version(&rows[at], rows)?))
-        else {
-            continue;
-        };
-        if reported.is_none() {
-            fields += &format!(" release={release}");
-        }
-        fields += &format!(" version={release}");
-        fields.extend(rows[at].field("cluster_version").into_iter().flat_map(|it| ["/", it]));
-        if let Answer::Status(line) = &mut rows[at].answer {
-            *line += &fields;
-        }
+/// Appends the field `version` to a STATUS line: the release and the cluster version, in one narrow
+/// column.
+pub(super) fn with_column(line: String) -> String {
+    let fields = BTreeMap::from_iter(pairs(&line));
+    match fields.get("release").zip(fields.get("cluster_version")) {
+        Some((release, version)) => format!("{line} version={release}/{version}"),
+        None => line,
     }
 }
 
@@ -48,13 +37,12 @@ fn accepted_version(row: &Row, rows: &[Row]) -> Option<u16> {
 pub(super) fn summary(rows: &[Row]) -> String {
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for row in rows {
-        if let Some(release) = row.field("release") {
-            *counts.entry((release, row.field("cluster_version"))).or_default() += 1;
+        if let Some(versions) = row.field("release").zip(row.field("cluster_version")) {
+            *counts.entry(versions).or_default() += 1;
         }
     }
     let lines = counts.into_iter().map(|((release, version), count)| {
-        let version = version.map(|it| format!(" at cluster version {it}")).unwrap_or_default();
-        format!("release {release}{version}: {count} of {} nodes\n", rows.len())
+        format!("release {release} at cluster version {version}: {count} of {} nodes\n", rows.len())
     });
     lines.collect()
 }
@@ -105,36 +93,37 @@ fn describe_hold(rows: &[Row], held: u16) -> String {
         [id] => format!("; set it on node {id} too"),
         _ => format!("; set it on nodes {} too", others.join(", ")),
     };
+    let release = first_release(held).unwrap_or("a later one");
     format!(
-        "{HOLD} {held} allows a downgrade to release {}, and disables {}{advice}",
-        first_release(held).unwrap_or("a later one"),
-        features_above(held)
+        "{HOLD} {held} allows a downgrade to release {release}, and disables newer features{advice}"
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::Answer;
 
     fn rows(lines: &[&str]) -> Vec<Row> {
         let row = |line: &&str| Row {
             server: String::new(),
-            answer: Answer::Status((*line).to_owned()),
+            answer: Answer::Status(with_column((*line).to_owned())),
             members: None,
         };
-        let mut rows: Vec<Row> = lines.iter().map(row).collect();
-        complete(&mut rows);
-        rows
+        lines.iter().map(row).collect()
     }
 
     #[test]
-    fn an_old_member_is_identified_by_its_peers() {
-        let new = "id=1 release=0.1.3 cluster_version=3 member_versions=1:9,2:3,3:8";
-        let rows = rows(&[new, "id=2", "id=3", "id=4"]);
+    fn each_release_is_counted_during_an_upgrade() {
+        let rows = rows(&[
+            "id=1 release=0.1.6 cluster_version=11 member_versions=1:12,2:11,3:11",
+            "id=2 release=0.1.5 cluster_version=11",
+            "id=3 release=0.1.5 cluster_version=11",
+        ]);
         let versions: Vec<_> = rows.iter().map(|row| row.field("version")).collect();
-        assert_eq!(versions, [Some("0.1.3/3"), Some("0.1.1"), Some("0.1.2"), None]);
-        let expected = "release 0.1.1: 1 of 4 nodes\nrelease 0.1.2: 1 of 4 nodes\n\
-                        release 0.1.3 at cluster version 3: 1 of 4 nodes\n";
+        assert_eq!(versions, ["0.1.6/11", "0.1.5/11", "0.1.5/11"].map(Some));
+        let expected = "release 0.1.5 at cluster version 11: 2 of 3 nodes\n\
+                        release 0.1.6 at cluster version 11: 1 of 3 nodes\n";
         assert_eq!(summary(&rows), expected);
         assert_eq!(notes(&rows, false), [""; 0]);
     }
@@ -142,9 +131,9 @@ mod tests {
     #[test]
     fn nodes_with_a_higher_hold_or_without_one_are_named() {
         let rows = rows(&[
-            "id=1 cluster_version=8 cluster_version_hold=8",
-            "id=2 cluster_version=8 cluster_version_hold=9",
-            "id=3 cluster_version=8 cluster_version_hold=none",
+            "id=1 cluster_version=11 cluster_version_hold=11",
+            "id=2 cluster_version=11 cluster_version_hold=12",
+            "id=3 cluster_version=11 cluster_version_hold=none",
         ]);
         let [note] = &notes(&rows, true)[..] else { panic!("expected one note") };
         assert!(note.ends_with("; set it on nodes 2, 3 too"), "{note}");
@@ -152,8 +141,8 @@ mod tests {
 
     #[test]
     fn a_hold_below_the_cluster_version_promises_no_downgrade() {
-        let rows = rows(&["id=1 cluster_version=7 cluster_version_hold=3"]);
+        let rows = rows(&["id=1 cluster_version=12 cluster_version_hold=11"]);
         let [note] = &notes(&rows, true)[..] else { panic!("expected one note") };
-        assert!(note.ends_with("so releases before 0.1.2 cannot read the data"), "{note}");
+        assert!(note.ends_with("so releases before 0.1.6 cannot read the data"), "{note}");
     }
 }

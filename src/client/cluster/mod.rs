@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::parse_moved;
-use kvorum_protocol::{ErrorCode, LogIndex, MembersLine, Request};
+use kvorum_protocol::{LogIndex, MembersLine, Request};
 
 use super::database;
 use super::error::{Cause, Error};
@@ -348,19 +348,12 @@ impl State {
 
     /// Processes the reply to a MEMBERS request.
     fn learn(&mut self, node: NodeIndex, news: Option<Reply>, home: &Home, now: Instant) {
-        match news {
-            Some(Reply::Members(line)) => {
-                // Record new members, so that the cluster is recognized after the old ones leave.
-                let _ = home.admit(self.router.address(node), &line);
-                if let Ok(line) = MembersLine::parse(&line) {
-                    self.router.met(node, line.id);
-                    self.router.learn_members(&line, now);
-                }
-            }
-            Some(Reply::Error { code: ErrorCode::UnknownCommand, .. }) => {
-                self.router.knows_no_members(node);
-            }
-            _ => {}
+        let Some(Reply::Members(line)) = news else { return };
+        // Record new members, so that the cluster is recognized after the old ones leave.
+        let _ = home.admit(self.router.address(node), &line);
+        if let Ok(line) = MembersLine::parse(&line) {
+            self.router.met(node, line.id);
+            self.router.learn_members(&line, now);
         }
     }
 }

@@ -58,7 +58,7 @@ struct Node {
     met: Option<NodeId>,
     /// Several members have answered here, so this is a load balancer and identifies none of them.
     is_shared: bool,
-    /// The server does not support MEMBERS.
+    /// The server has refused MEMBERS.
     is_ignorant: bool,
     in_flight: u32,
     /// Smoothed; `None` before the first answer.
@@ -317,7 +317,7 @@ impl Router {
         self.members_at = Some(now);
     }
 
-    /// Records that the server does not support MEMBERS, so that it is not asked again.
+    /// Records that the server has refused MEMBERS, so that it is not asked again.
     pub fn knows_no_members(&mut self, node: NodeIndex) {
         self.nodes[node.0].is_ignorant = true;
         self.members_asked_at = None;

@@ -254,7 +254,7 @@ impl Client {
     /// [`WatchEvent::CollectionChanged`].
     ///
     /// # Errors
-    /// As [`watch`](Client::watch), or the server is too old.
+    /// As [`watch`](Client::watch).
     pub fn watch_all_types(
         &self,
         prefix: impl AsRef<[u8]>,
@@ -327,7 +327,7 @@ impl Watch {
     /// overrun the timeout.
     ///
     /// # Errors
-    /// A permanent error, such as a server that is too old. Unreachable servers are retried.
+    /// A permanent error, such as a missing permission. Unreachable servers are retried.
     pub fn wait(&mut self, timeout: Duration) -> Result<Option<WatchEvent>, Error> {
         let now = Instant::now();
         // On overflow, wait practically forever.

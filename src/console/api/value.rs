@@ -4,7 +4,6 @@
 //! stamp never overwrites a change that the page has not shown.
 
 use kvorum_collections::ARRAY_INDEX_MAX;
-use kvorum_protocol::detail::Detail;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -131,17 +130,10 @@ impl Session {
 
     /// Returns the flags of a string, unless they are 0 or the user may not read them.
     pub(super) fn flags(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
-        match self.call_if_permitted(&[b"MCGET", key]) {
-            // Another group may run a release that has no flags.
-            Err(Error::Reply(cause)) if Detail::of(&cause) == Some(Detail::UnknownCommand) => {
-                Ok(None)
-            }
-            reply => reply.map(|items| {
-                // Flags that do not fit a RESP integer arrive as a string.
-                let flags = items.at(0).at(2);
-                flags.number().or_else(|| flags.text().parse().ok()).filter(|it| *it != 0)
-            }),
-        }
+        let items = self.call_if_permitted(&[b"MCGET", key])?;
+        // Flags that do not fit a RESP integer arrive as a string.
+        let flags = items.at(0).at(2);
+        Ok(flags.number().or_else(|| flags.text().parse().ok()).filter(|it| *it != 0))
     }
 
     fn string_page(&mut self, view: &View, length: u64) -> Result<Page, Error> {
@@ -195,7 +187,7 @@ impl Session {
         let count = fields.len().to_string();
         let command = [&[b"HPTTL", &*view.key, b"FIELDS", count.as_bytes()], &fields[..]].concat();
         let ttls = match self.call_if_permitted(&command) {
-            // The page is empty, the cluster version has no such TTLs, or a field is too long.
+            // The page is empty, or a field is too long.
             Err(Error::Reply(_)) => Reply::Null,
             reply => reply?,
         };

@@ -18,7 +18,7 @@ const KEY_BYTES_MAX: usize = 256;
 /// Whether the record with this name counts the repetitions of a call. Releases before cluster
 /// version 9 cannot load it.
 #[must_use]
-pub fn counts_repetitions(name: &[u8]) -> bool {
+pub(super) fn counts_repetitions(name: &[u8]) -> bool {
     name.first() == Some(&MARKER)
 }
 

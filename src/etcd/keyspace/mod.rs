@@ -29,7 +29,7 @@ mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use candidates::counts_repetitions;
+use candidates::counts_repetitions;
 use index::{Index, Key};
 pub use records::{Change, LeaseTime, Storage, StorageMut};
 use records::{ChangeId, HEAD, Head};

@@ -71,7 +71,7 @@ impl Capacity {
         let leader = leader(client)?;
         let status = if_permitted(client.status(&leader))?.unwrap_or_default();
         let limit = |name| number(status.split(' '), name);
-        // Earlier releases have a lower default.
+        // A user without `INFO` cannot read the limits, which may be below their defaults.
         let default = Limits::default().ordinary();
         let limits = Limits {
             key_bytes_max: limit("key_bytes_max=").unwrap_or(default.key_bytes_max),

@@ -2,11 +2,10 @@
 
 use kvorum_collections::{Collection, Kind};
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3, RELEASE_0_1_4, Rules};
 
 use super::rehearsal::Rehearsal;
 use super::{Error, Probe, Reserved, Target, TargetError, commands_of};
-use kvorum_formats::{FileError, Key, Large, Measured, Name, Problem, Size, Small, Value};
+use kvorum_formats::{FileError, Key, Large, Measured, Problem, Size, Value};
 use kvorum_protocol::detail::Detail;
 
 /// Finds what a target would reject or deny.
@@ -33,18 +32,15 @@ impl Checker {
         }
     }
 
-    /// Returns a checker for an empty cluster of this release.
+    /// Returns a checker for an empty cluster.
     pub fn offline(limits: Limits) -> Checker {
-        Checker {
-            rehearsal: Some(Rehearsal::new(NEWEST, limits, None)),
-            ..Checker::disabled(limits)
-        }
+        Checker { rehearsal: Some(Rehearsal::new(limits, None)), ..Checker::disabled(limits) }
     }
 
     /// Returns a checker with the target's libraries, unless the import `replaces` them.
     pub fn new(target: &Target, replaces: bool) -> Checker {
         let (limits, kept) = (target.limits(), if replaces { None } else { target.functions() });
-        let rehearsal = Some(Rehearsal::new(target.cluster_version(), limits, kept.as_deref()));
+        let rehearsal = Some(Rehearsal::new(limits, kept.as_deref()));
         Checker {
             rehearsal,
             probe: None,
@@ -102,26 +98,10 @@ impl Checker {
         if !is_aof || matches!(key.value, Value::Large(_)) {
             rehearsal.forget_keys();
         }
-        let (&Key { offset, database, expires_at, .. }, version) = (key, rehearsal.version());
+        let &Key { offset, database, expires_at, .. } = key;
         let failed =
             |problem| FileError { offset, key: Some((database.into(), key.name.clone())), problem };
         let value = match &key.value {
-            Value::Small(Small { size: Size { kind: Kind::Array, .. }, .. })
-            | Value::Large(Large { kind: Kind::Array, .. })
-                if !Rules::of(version).has_arrays =>
-            {
-                let what = format!(
-                    "an array needs cluster version {RELEASE_0_1_3}, and the target has {version}"
-                );
-                return Err(failed(Problem::Unsupported(what)).into());
-            }
-            Value::Opaque(_) if !Rules::of(version).has_modules => {
-                let what = format!(
-                    "a JSON document or a Bloom filter needs cluster version {RELEASE_0_1_4}, and \
-                     the target has {version}"
-                );
-                return Err(failed(Problem::Unsupported(what)).into());
-            }
             Value::Opaque(value) if rehearsal.is_complete => Value::Opaque(value.clone()),
             Value::String(string) if rehearsal.is_complete => Value::String(string.clone()),
             Value::Small(small) => Value::Small(*small),
@@ -141,20 +121,11 @@ impl Checker {
     pub fn check_key(&mut self, key: Key<'_>, is_aof: bool) -> Result<u64, Error> {
         let Key { offset, database, name, expires_at, value } = key;
         let mut check = |value: Value<'_>| {
-            let is_large = matches!(value, Value::Large(_));
             let (key, mut permitted) =
                 (Key { offset, database, name: name.clone(), expires_at, value }, Ok(()));
             commands_of(key, self.limits, &mut |words| {
                 if permitted.is_ok() {
                     permitted = self.require(words);
-                }
-                // The groups of a large stream come last in the input, too late to skip the key.
-                if is_large
-                    && words[0] == b"RESTORE"
-                    && let Some(Err(reason)) = self.rehearsal.as_mut().map(|it| it.run(0, words))
-                {
-                    let what = format!("key {}: {reason}; upgrade the target", Name(&name));
-                    permitted = Err(TargetError::Refused(what));
                 }
             })?;
             permitted.map_err(Error::from)

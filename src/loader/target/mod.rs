@@ -29,7 +29,6 @@ mod writer;
 use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
 use kvorum_commands::FOLLOWED_PREFIX;
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::detail::Detail;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::IMPORTING;
@@ -161,15 +160,6 @@ impl Target {
         }
         self.checker = Some(Box::new(checker));
         Ok(())
-    }
-
-    /// Returns the lowest cluster version of the groups. A user without `INFO` cannot read it.
-    pub fn cluster_version(&self) -> u16 {
-        let versions = self.groups().clients().iter().filter_map(|client| {
-            let status = client.status(&client.leader().ok()??).ok()?;
-            status.split(' ').find_map(|field| field.strip_prefix("cluster_version=")?.parse().ok())
-        });
-        versions.fold(NEWEST, u16::min)
     }
 
     /// Returns the target's `FUNCTION DUMP`, if it has libraries and the user may read them.

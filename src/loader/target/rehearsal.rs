@@ -6,14 +6,14 @@
 use std::ops::ControlFlow;
 
 use kvorum_client::Value as Reply;
-use kvorum_commands::{Observed, cluster_version_of};
+use kvorum_commands::Observed;
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::apply::{apply, for_each_entry};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::check_call;
-use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::detail::Detail;
 use kvorum_protocol::resp::Args;
@@ -33,8 +33,8 @@ pub(super) struct Rehearsal {
 
 impl Rehearsal {
     /// `functions` is the `FUNCTION DUMP` of the libraries that the target keeps.
-    pub(super) fn new(version: u16, limits: Limits, functions: Option<&[u8]>) -> Rehearsal {
-        let metadata = StateMetadata { version, ..StateMetadata::default() };
+    pub(super) fn new(limits: Limits, functions: Option<&[u8]>) -> Rehearsal {
+        let metadata = StateMetadata { version: NEWEST, ..StateMetadata::default() };
         let state = State::with_metadata(metadata, rand::random::<u64>(), SessionBounds::default());
         let builder = BatchBuilder::new(LogIndex(1));
         let mut rehearsal = Rehearsal { state, limits, builder, is_complete: true, bytes: 0 };
@@ -42,10 +42,6 @@ impl Rehearsal {
             rehearsal.apply(0, &[&[b"FUNCTION", b"RESTORE", dump]]);
         }
         rehearsal
-    }
-
-    pub(super) fn version(&self) -> u16 {
-        self.state.metadata.version
     }
 
     /// Continues without keys.
@@ -59,7 +55,7 @@ impl Rehearsal {
         let dump = self.apply(0, &[&[b"FUNCTION", b"DUMP"]]);
         let functions = dump.as_ref().and_then(Reply::as_bytes);
         let indexes = self.apply(0, &[&[b"FT._DEFINITIONS"]]);
-        *self = Rehearsal::new(self.version(), self.limits, functions);
+        *self = Rehearsal::new(self.limits, functions);
         let list = |reply| if let Reply::Array(all) = reply { all } else { Vec::new() };
         for words in indexes.into_iter().flat_map(list).map(list) {
             self.apply(0, &[&Vec::from_iter(words.iter().filter_map(Reply::as_bytes))]);
@@ -77,10 +73,6 @@ impl Rehearsal {
         self.bytes += encoded.len();
         let (call, mut args) = (Call::written(&encoded), Args::new());
         check_call(call, &self.limits).map_err(|error| error.to_string())?;
-        let (needed, version) = (cluster_version_of(&Op::Call(call)), self.version());
-        if !Rules::of(version).includes(needed) {
-            return Err(format!("it needs cluster version {needed}, and the target has {version}"));
-        }
         let command = Observed::new(args.load(call));
         let keys = command.keys();
         let delete = [&[&b"DEL"[..]], &keys[..]].concat();

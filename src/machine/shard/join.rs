@@ -32,7 +32,7 @@ pub(crate) fn invite(root: &Remote, number: u32, remote: &Remote) -> Result<(), 
         };
     };
     let store = map.store;
-    let secret = secret::of(ROOT, root, store)?.unwrap_or_default().text;
+    let secret = secret::of(ROOT, root, store)?.text;
     remote.step(0, number, Step::Join(Invitation { map, secret }))?;
     secret::share((ROOT, root), store, (number, remote))
 }

@@ -240,17 +240,8 @@ fn check_applications(store: &Store) -> Result<(), Error> {
     if store.map.epoch() > 0 {
         return Ok(());
     }
-    // The current Rust client starts to route at the split, but looks like an old one before it.
-    let binary = clients.extract_if(.., |it| it.ends_with("kind=binary"));
-    let host = |line: String| Some(line.strip_prefix("addr=")?.split(' ').next()?.to_owned());
-    let binary: Vec<String> = binary.filter_map(host).collect();
-    if !binary.is_empty() {
-        warn(&format!(
-            "note: the binary protocol is used from {}, by clients of an unknown release; \
-             a kvorum command or Rust client needs an upgrade only if it is older than 0.1.2",
-            enumerate(&binary)
-        ));
-    }
+    // The Rust client starts to route at the split.
+    clients.retain(|it| !it.ends_with("kind=binary"));
     if clients.is_empty() {
         return Ok(());
     }

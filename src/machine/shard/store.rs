@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use kvorum_client::{self as client, Cause, Client, Options, Value};
 use kvorum_core::shards::{ExtraStep, REBUILT, StatusExtension, is_joining, without_code};
 use kvorum_placement::{Placement, Replication};
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::detail::Detail;
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
@@ -31,9 +30,9 @@ pub struct Remote {
 
 /// The whole reply to `SHARD STATUS`.
 pub struct Report {
-    /// The fields that every release with sharding reports.
+    /// The group, its map and its moves.
     pub status: Status,
-    /// The fields of later releases.
+    /// The member's position, and the state of repairs and secrets.
     pub extension: StatusExtension,
     /// The progress of the group's members.
     pub replication: Replication,
@@ -176,8 +175,7 @@ impl Remote {
     /// Like `report`, with the client's error.
     pub fn try_report(&self) -> Result<Report, client::Error> {
         self.retry(|| {
-            // The read waits until a new leader has applied all committed entries. It also fails
-            // while an old member keeps the cluster version low.
+            // The read waits until a new leader has applied all committed entries.
             self.client.command(&["SHARD", "MAP"])?;
             let no_leader = || client::Error::failed("TRYAGAIN there is no leader");
             self.report_of(&self.client.leader()?.ok_or_else(no_leader)?)
@@ -206,15 +204,14 @@ impl Remote {
         )))
     }
 
-    /// Returns the highest cluster version that all members of a leader's group accept. A move is a
-    /// write, so it raises the group to that version.
+    /// Returns the highest cluster version that all members of a leader's group accept. The group
+    /// runs it by the time of a move.
     pub(crate) fn accepted_version(&self, leader: &str) -> Result<u16, Error> {
         let line = self.retry(|| self.client.status(leader))?;
         let field = |name| pairs(&line).into_iter().find_map(|it| (it.0 == name).then_some(it.1));
         let members = member_versions(field("member_versions").unwrap_or_default());
         let in_effect = field("cluster_version").and_then(|version| version.parse().ok());
-        // Only release 0.1.2 has sharding and does not report these fields.
-        Ok(members.map(|it| it.1).min().max(in_effect).unwrap_or(SHARDS))
+        Ok(members.map(|it| it.1).min().max(in_effect).unwrap_or_default())
     }
 
     /// Returns the root's encoded placement, and its contents unless it has none. A restored root
@@ -250,26 +247,15 @@ impl Remote {
         }
     }
 
-    /// Commits a step of cluster version 9 above `index`, at a store's group.
-    pub fn extra_step(&self, to: (u64, u32), index: u64, step: ExtraStep) -> Result<Value, Error> {
-        self.try_extra_step(to, index, step)?.ok_or_else(|| {
-            Error::Refused(format!(
-                "{}: the group is below cluster version {RELEASE_0_1_3}, which this command needs; \
-                 upgrade all its members, and remove their --hold-cluster-version",
-                self.name
-            ))
-        })
-    }
-
-    /// Like `extra_step`, but returns `None` if the group's cluster version is too low.
-    pub(super) fn try_extra_step(
+    /// Commits an [`ExtraStep`] above `index`, at a store's group.
+    pub fn extra_step(
         &self,
         (store, to): (u64, u32),
         index: u64,
         step: ExtraStep,
-    ) -> Result<Option<Value>, Error> {
+    ) -> Result<Value, Error> {
         let envelope = step.encode_in(&Envelope { store, to, index, ..Envelope::default() });
-        self.try_command(&[b"SHARD", b"STEP", &envelope], Detail::UnknownStep)
+        self.command(&[b"SHARD", b"STEP", &envelope])
     }
 
     /// Replaces the group's function libraries with those of another.
@@ -318,11 +304,6 @@ impl Remote {
     /// Converts the error of a request into one that names the group.
     pub fn error(&self, error: client::Error) -> Error {
         let name = &self.name;
-        if error.detail() == Some(Detail::UnknownCommand) {
-            return Error::Refused(format!(
-                "{name}: a member runs a release without sharding; upgrade all members first"
-            ));
-        }
         let advice = match error.cause() {
             Cause::NoLeader => {
                 "; start the missing voters, or if their data is lost for good, run `kvorum shard \
@@ -378,7 +359,7 @@ impl Store {
         self.root.query(&self.map, group)
     }
 
-    /// Commits a step of cluster version 9 at the root, above `index`, and returns its reply.
+    /// Commits an [`ExtraStep`] at the root, above `index`, and returns its reply.
     pub fn extra_step(&self, index: u64, step: ExtraStep) -> Result<Value, Error> {
         self.root.extra_step((self.map.store, ROOT), index, step)
     }

@@ -13,12 +13,11 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use kvorum_etcd::limits::{IMPORT_BYTES_MAX, REQUEST_BYTES_MAX};
+use kvorum_etcd::Error as EtcdError;
 use kvorum_etcd::messages::{
     ImportRequest, ImportResponse, KeyValue, LeaseExpiry, LeaseGrantRequest, LimitsRequest,
     LimitsResponse, PutRequest, RangeResponse,
 };
-use kvorum_etcd::{Code, Error as EtcdError};
 use prost::Message as _;
 
 use super::source::{RANGE, count_keys};
@@ -301,18 +300,12 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    /// Requests the limits. A release without the method has fixed ones.
+    /// Requests the limits.
     pub fn of(target: &mut Endpoints) -> Result<Sizes, Error> {
-        let limits = match target.call("/kvorum.Migration/Limits", &LimitsRequest {}) {
-            Ok(LimitsResponse { request_bytes_max, import_bytes_max, .. }) => {
-                [request_bytes_max, import_bytes_max].map(|it| it.try_into().unwrap_or(usize::MAX))
-            }
-            Err(Error::Status { code, .. }) if code == Code::Unimplemented as u32 => {
-                [REQUEST_BYTES_MAX, IMPORT_BYTES_MAX]
-            }
-            Err(error) => return Err(error),
-        };
-        let [request_bytes_max, import_bytes_max] = limits;
+        let LimitsResponse { request_bytes_max, import_bytes_max, .. } =
+            target.call("/kvorum.Migration/Limits", &LimitsRequest {})?;
+        let [request_bytes_max, import_bytes_max] =
+            [request_bytes_max, import_bytes_max].map(|it| it.try_into().unwrap_or(usize::MAX));
         Ok(Sizes { request_bytes_max, import_bytes_max, ..Sizes::default() })
     }
 

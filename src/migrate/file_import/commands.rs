@@ -3,7 +3,6 @@
 
 use kvorum_commands::Observed;
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::Args;
 
@@ -20,7 +19,7 @@ pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);
 /// Like [`convert_plain`], but also handles the commands of a slot migration.
 pub(super) fn convert(
     write: &Write<'_>,
-    target: (Limits, Rules),
+    limits: Limits,
     screen: &mut Screen,
     add: AddTo<'_>,
 ) -> Result<u64, Error> {
@@ -36,7 +35,7 @@ pub(super) fn convert(
         }
         [name, verb, ..]
             if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
-        _ => return convert_plain(write, target, screen, &mut |words| add(database, words)),
+        _ => return convert_plain(write, limits, screen, &mut |words| add(database, words)),
     }
     Ok(0)
 }
@@ -49,7 +48,7 @@ pub(super) fn convert(
 /// `RESTORE` payload.
 fn convert_plain(
     write: &Write<'_>,
-    (limits, rules): (Limits, Rules),
+    limits: Limits,
     screen: &mut Screen,
     add: Add<'_>,
 ) -> Result<u64, Error> {
@@ -83,7 +82,7 @@ fn convert_plain(
         )));
     }
     let mut checked = Ok(());
-    let translated = translate(write.words, bytes_max, rules, &mut |words| {
+    let translated = translate(write.words, bytes_max, &mut |words| {
         if checked.is_ok() {
             checked = screen.check(words).map(|()| add(words));
         }

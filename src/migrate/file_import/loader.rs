@@ -10,8 +10,6 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::cluster_version::Rules;
-
 use super::Options;
 use crate::redis::Indexes;
 use crate::redis::replay::call_bytes;
@@ -56,9 +54,6 @@ pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<V
         let what = "--replace applies only to an AOF; the keys of an RDB file replace those with \
                     the same names, and all others are kept";
         return if options.replaces { refuse(what) } else { Ok(Vec::new()) };
-    }
-    if !Rules::of(target.cluster_version()).has_import {
-        return refuse("an AOF needs cluster version 7; upgrade the target, or import an RDB file");
     }
     let (mut probe, mut flushes) = (Probe::new(&target.groups().clients()[0]), Vec::new());
     probe.require(&[b"IMPORT", b"ADVANCE", b"aof", b"", LOADING, HOLD_MS])?;

@@ -14,7 +14,6 @@ use std::path::Path;
 use std::rc::Rc;
 
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::{NEWEST, Rules};
 
 use crate::groups::Groups;
 use crate::target::{Checker, Error, Memory, Target};
@@ -74,8 +73,7 @@ pub fn import(
     }
     let limits = target.as_deref().map_or(Limits::MAX, Target::limits);
     let groups = target.as_deref().map(|target| target.groups().clone());
-    let rules = Rules::of(target.as_deref().map_or(NEWEST, Target::cluster_version));
-    let mut import = Import { files, groups, options, limits, rules, notify };
+    let mut import = Import { files, groups, options, limits, notify };
     let Some(target) = target else { return import.check(None) };
     if options.is_dry_run {
         return import.check(Some(target));
@@ -90,7 +88,6 @@ struct Import<'a> {
     groups: Option<Groups>,
     options: Options,
     limits: Limits,
-    rules: Rules,
     notify: &'a mut dyn FnMut(Event),
 }
 
@@ -116,8 +113,7 @@ impl Import<'_> {
             Some(target) => Checker::new(target, self.options.replaces).with_permissions(target),
             None => Checker::offline(self.limits),
         };
-        let mut pass =
-            Pass::new(is_aof, checker, None, groups, self.options, self.limits, self.rules);
+        let mut pass = Pass::new(is_aof, checker, None, groups, self.options, self.limits);
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
             self.read(&mut pass, at, true)?;
@@ -176,8 +172,7 @@ impl Import<'_> {
         };
         let loader = Loader::new(target, self.options);
         let groups = self.groups.clone();
-        let mut pass =
-            Pass::new(is_aof, checker, Some(loader), groups, self.options, self.limits, self.rules);
+        let mut pass = Pass::new(is_aof, checker, Some(loader), groups, self.options, self.limits);
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));

@@ -1,7 +1,6 @@
 //! One pass over the files of an import, which either checks them or stores them.
 
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::Rules;
 
 use super::Options;
 use super::commands::{convert, route};
@@ -73,7 +72,6 @@ pub(super) struct Pass<'t> {
     groups: Option<Groups>,
     options: Options,
     limits: Limits,
-    rules: Rules,
     screen: Screen,
     now: u64,
 }
@@ -86,7 +84,6 @@ impl<'t> Pass<'t> {
         groups: Option<Groups>,
         options: Options,
         limits: Limits,
-        rules: Rules,
     ) -> Pass<'t> {
         let summary = Summary { is_aof, ..Summary::default() };
         let needs = vec![Need::default(); groups.as_ref().map_or(1, |it| it.clients().len())];
@@ -100,7 +97,6 @@ impl<'t> Pass<'t> {
             groups,
             options,
             limits,
-            rules,
             screen: Screen::default(),
             now,
         }
@@ -201,7 +197,7 @@ impl<'t> Pass<'t> {
     fn write(&mut self, write: &Write<'_>) -> Result<(), Error> {
         if self.checker.is_enabled() {
             let mut result = Ok(());
-            convert(write, (self.limits, self.rules), &mut self.screen, &mut |database, words| {
+            convert(write, self.limits, &mut self.screen, &mut |database, words| {
                 if result.is_ok() {
                     result = self.checker.rehearse(database, words);
                 }
@@ -212,20 +208,19 @@ impl<'t> Pass<'t> {
             loader.begin(true)?;
         }
         let (mut stored, mut routed) = (Ok(()), Ok(()));
-        let converted =
-            convert(write, (self.limits, self.rules), &mut self.screen, &mut |database, words| {
-                if stored.is_ok() {
-                    stored = self.checker.require(words).map_err(Error::from);
+        let converted = convert(write, self.limits, &mut self.screen, &mut |database, words| {
+            if stored.is_ok() {
+                stored = self.checker.require(words).map_err(Error::from);
+            }
+            let Some(groups) = self.groups.as_ref().filter(|_| routed.is_ok()) else { return };
+            routed = route(groups, words, &mut |group, words| {
+                let bytes = words[1..].iter().map(|word| word.len() as u64);
+                self.needs[group].command_bytes += bytes.sum::<u64>();
+                if let Some(loader) = self.loader.as_mut().filter(|_| stored.is_ok()) {
+                    stored = loader.command(group, write.offset, database, words);
                 }
-                let Some(groups) = self.groups.as_ref().filter(|_| routed.is_ok()) else { return };
-                routed = route(groups, words, &mut |group, words| {
-                    let bytes = words[1..].iter().map(|word| word.len() as u64);
-                    self.needs[group].command_bytes += bytes.sum::<u64>();
-                    if let Some(loader) = self.loader.as_mut().filter(|_| stored.is_ok()) {
-                        stored = loader.command(group, write.offset, database, words);
-                    }
-                });
             });
+        });
         let lost = stored.and(converted)?;
         routed.map_err(|what| Error::refused(format!("offset {}: {what}", write.offset)))?;
         self.summary.commands += 1;

@@ -95,8 +95,8 @@ impl Error {
     }
 }
 
-/// Turns a lasting error into the default value: the user may lack the permission, and an older
-/// server the command. A timeout or a lost connection stays an error.
+/// Turns a lasting error into the default value: the user may lack the permission, and a Redis the
+/// command. A timeout or a lost connection stays an error.
 fn default_if_refused<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
     result.or_else(|error| if error.is_transient { Err(error) } else { Ok(T::default()) })
 }

@@ -3,8 +3,6 @@
 //! Most are ordinary commands already. An unknown one passes unchanged, so that the caller reports
 //! it.
 
-use kvorum_protocol::cluster_version::Rules;
-
 use super::quoted;
 
 /// The bytes of a call beyond those of its words: for the call, and for each word.
@@ -91,14 +89,10 @@ pub(crate) fn call_bytes(words: &[&[u8]]) -> usize {
 pub fn translate(
     words: &[&[u8]],
     bytes_max: usize,
-    rules: Rules,
     emit: &mut dyn FnMut(&[&[u8]]),
 ) -> Result<(), String> {
-    // An older cluster takes the entries of a stream without their idempotent IDs.
-    let keeps_ids = rules.has_redis_8_10_options;
     match *words {
         [] => Ok(()),
-        [name, ..] if !keeps_ids && (is(name, "XCFGSET") || is(name, "XIDMPRECORD")) => Ok(()),
         [name, ..] if IGNORED.iter().any(|it| is(name, it)) => Ok(()),
         [name, SENTINEL_CHANNEL, _] if is(name, "PUBLISH") => Ok(()),
         [name, ref rest @ ..] if is(name, "RESTORE-ASKING") => {
@@ -106,8 +100,9 @@ pub fn translate(
         }
         // Redis propagates it even if the filter is full, which is no failure of `BF.MADD`.
         [name, key, item] if is(name, "BF.ADD") => split(&[b"BF.MADD", key, item], bytes_max, emit),
-        [name, ..] if is(name, "XADD") || is(name, "XTRIM") => plain_stream_write(words, keeps_ids)
-            .map_or(Ok(()), |words| split(&words, bytes_max, emit)),
+        [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
+            plain_stream_write(words).map_or(Ok(()), |words| split(&words, bytes_max, emit))
+        }
         // The index may be in the snapshot of an AOF, from which none is imported.
         [name, index] if is(name, "FT.DROPINDEX") => {
             split(&[b"FT._DROPINDEXIFX", index], bytes_max, emit)
@@ -141,7 +136,7 @@ pub fn translate(
 /// `LIMIT`, which only a replica accepts and ignores. Likewise, only a replica accepts `IDMP` with
 /// an explicit id, for which kvorum needs `FORCE`. Redis also propagates an `XADD` that `IDMP` has
 /// found to be a repetition, which is the only kind that can still have `*` for its id.
-fn plain_stream_write<'a>(words: &[&'a [u8]], keeps_ids: bool) -> Option<Vec<&'a [u8]>> {
+fn plain_stream_write<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let (mut words, mut at, mut is_idempotent) = (words.to_vec(), 2, false);
     while let Some(&option) = words.get(at) {
         let is_any = |names: &[&str]| names.iter().any(|name| is(option, name));
@@ -149,12 +144,8 @@ fn plain_stream_write<'a>(words: &[&'a [u8]], keeps_ids: bool) -> Option<Vec<&'a
             words.drain(at..at + 2);
         } else if is_any(&["IDMP", "IDMPAUTO"]) && at + 2 < words.len() {
             let end = at + 2 + usize::from(is(option, "IDMP"));
-            if keeps_ids {
-                words.insert(end, b"FORCE");
-                at = end + 1;
-            } else {
-                words.drain(at..end);
-            }
+            words.insert(end, b"FORCE");
+            at = end + 1;
             is_idempotent = true;
         } else if is_any(&["MAXLEN", "MINID"]) {
             at += 2 + usize::from(matches!(words.get(at + 1), Some(&(b"=" | b"~"))));
@@ -216,25 +207,12 @@ fn split(words: &[&[u8]], bytes_max: usize, emit: &mut dyn FnMut(&[&[u8]])) -> R
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_4};
-
     use super::*;
 
-    #[test]
-    fn an_older_cluster_gets_the_entries_without_their_idempotent_ids() {
-        let older = |command| translated_for(RELEASE_0_1_4, command, 1000).unwrap();
-        assert_eq!(older("XADD s IDMP p i MAXLEN 5 1-1 f v"), "XADD s MAXLEN 5 1-1 f v");
-        assert_eq!([older("XIDMPRECORD s p i 1-1"), older("XCFGSET s IDMP-MAXSIZE 5")], ["", ""]);
-    }
-
     fn translated(command: &str, bytes_max: usize) -> Result<String, String> {
-        translated_for(NEWEST, command, bytes_max)
-    }
-
-    fn translated_for(version: u16, command: &str, bytes_max: usize) -> Result<String, String> {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let mut commands = Vec::new();
-        translate(&words, bytes_max, Rules::of(version), &mut |words| {
+        translate(&words, bytes_max, &mut |words| {
             assert!(call_bytes(words) <= bytes_max);
             commands.push(String::from_utf8(words.join(&b' ')).unwrap());
         })?;

@@ -32,7 +32,7 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// Whether the payload is intact, but an older cluster version refuses its footer.
+    /// Whether the payload is intact, but may have a type that kvorum lacks, and the import skips.
     pub(crate) fn is_newer(&self) -> bool {
         !rdb::is_portable(self.payload) && rdb::unseal(self.payload).is_ok()
     }

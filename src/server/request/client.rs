@@ -6,7 +6,6 @@ use kvorum_core::Instant;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum};
 use kvorum_replica::index_pause::WriteWindow;
 
-use super::backups::SnapshotForm;
 use super::turn::{Pause, TurnContext, WAITING_MAX};
 use super::window::Window;
 use super::{Freshness, PasswordCheck};
@@ -72,8 +71,8 @@ pub struct ClientState {
     pub password_check: Option<Box<PasswordCheck>>,
     /// Whether the node has caught up with the users and settings since its input arrived.
     pub freshness: Freshness,
-    /// The form in which it receives snapshots.
-    pub(super) snapshot_form: SnapshotForm,
+    /// The newest cluster version whose snapshots it can read, if it has announced one.
+    pub(super) readable_version: Option<u16>,
 }
 
 impl ClientState {
@@ -114,7 +113,7 @@ impl ClientState {
             address_quota: None,
             password_check: None,
             freshness: Freshness::Unknown,
-            snapshot_form: SnapshotForm::Stored,
+            readable_version: None,
         }
     }
 

@@ -12,6 +12,7 @@ use kvorum_core::search::Search;
 use kvorum_core::{
     DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_protocol::cluster_version::announced;
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
@@ -19,7 +20,6 @@ use kvorum_replica::slots::is_fenced;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::{Item, KeyHash};
 
-use super::backups::{SnapshotForm, version_of_old_client};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::TurnContext;
 use crate::admission::TOO_MANY_OF_USER;
@@ -317,10 +317,10 @@ impl ClientState {
             }
             Request::Snapshot => match self.await_answered_writes(turn, options.timeout) {
                 Ok(false) => return Execution::Later,
-                Ok(true) => {
-                    self.take_snapshot(turn, tag);
-                    return count_pending(turn);
-                }
+                Ok(true) => match self.take_snapshot(turn, tag) {
+                    Ok(()) => return count_pending(turn),
+                    Err(response) => response,
+                },
                 Err(refusal) => refusal.response(turn.node.members()),
             },
             Request::SnapshotRead(_) if !self.may_read_snapshots(turn) => {
@@ -582,10 +582,10 @@ impl ClientState {
         read: &Read<'_>,
         options: &RequestOptions,
     ) -> Result<ReadOutcome<'t>, Refusal> {
-        if options.level == Some(Quorum::Majority)
-            && let Some(version) = version_of_old_client(read, options.min_version)
+        if let Read::Transaction(transaction) = read
+            && let Some(version) = announced(*transaction)
         {
-            self.snapshot_form = SnapshotForm::Old(version);
+            self.readable_version = Some(version);
         }
         let reader = ReadContext {
             to: ReplyTo {

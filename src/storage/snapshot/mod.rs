@@ -25,7 +25,6 @@ mod expanded;
 mod export;
 mod incremental;
 mod layout;
-mod legacy;
 mod load;
 mod part;
 mod reader;
@@ -51,7 +50,6 @@ pub use incremental::{
 };
 pub(crate) use incremental::{discard_damaged, may_be_preserved};
 pub use layout::{Fault, keys_name, snapshot_name};
-pub use legacy::Downgrade;
 pub use load::{LoadOptions, load, load_with};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};

@@ -4,15 +4,13 @@ pub mod workload;
 
 use kvorum::core::state::State;
 use kvorum::core::state::consul::{Check, Lock, Registration, SERF_HEALTH, Service, Session};
-use kvorum::disk::FileDisk;
-use kvorum::snapshot::{Downgrade, verify_backup};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
 use prost::Message;
 use serde_json::json;
 
-use crate::harness::{monitored, node};
+use crate::harness::monitored;
 use crate::support::consul::{Writes, assert_consistent};
 use crate::support::process::succeeds;
 use crate::support::replica::Replica;
@@ -149,49 +147,6 @@ fn the_state_survives_a_restart_and_a_restore() {
     until("the check releases the locks", || {
         (!api.get("kv/?recurse").body.contains(&session)).then_some(())
     });
-}
-
-#[test]
-fn an_earlier_cluster_version_serves_reads_and_refuses_writes() {
-    let (server, api) = node(&["--hold-cluster-version=8"]);
-    assert_eq!(server.text().ask("SET k v"), "OK");
-    let applied = server.status("applied");
-    for path in ["kv/k", "session/create", "agent/service/register"] {
-        api.begin("PUT", path, json!({ "Name": "web" }))
-            .unwrap()
-            .assert_next(500, "a release that has this command");
-    }
-    assert_eq!(api.get("kv/k?raw").body, "v");
-    assert_eq!(api.get("catalog/services").body, "{}");
-    assert_eq!(server.status("applied"), applied);
-}
-
-#[test]
-fn a_backup_for_an_earlier_release_is_refused_only_while_a_session_or_a_service_exists() {
-    let (server, api) = node(&[]);
-    let downgrade = || {
-        let directory = tempfile::tempdir().unwrap();
-        let path = |name| directory.path().join(name);
-        succeeds(kvorum().args(["--servers", server.address(), "backup"]).arg(path("new")));
-        let (disk, mut bytes) = (FileDisk::open_read_only(directory.path()), Vec::new());
-        let mut downgrade = Downgrade::open(&disk, "new", 8).unwrap()?;
-        while downgrade.append_next(&mut bytes).unwrap() {}
-        std::fs::write(path("old"), &bytes).unwrap();
-        verify_backup(&disk, "old").unwrap();
-        Some(bytes.escape_ascii().to_string())
-    };
-    ask(&mut Resp::connect(server.address()), "SWAPDB 0 1");
-    let session = api.session(json!({ "TTL": "1h" }));
-    api.put(&format!("kv/the-lock?acquire={session}"), "v");
-    assert_eq!(downgrade(), None);
-    api.put(&format!("session/destroy/{session}"), "");
-    // An id on two hosts leaves tombstones.
-    let put = |path| [1, 2].map(|host| api.on_host(host).put(path, json!({ "Name": "web" })));
-    put("agent/service/register");
-    assert_eq!(downgrade(), None);
-    put("agent/service/deregister/web");
-    let old = downgrade().unwrap();
-    assert_eq!(["the-lock", "consul-timer", "swap:"].map(|it| old.matches(it).count()), [1, 0, 0]);
 }
 
 mod slow {

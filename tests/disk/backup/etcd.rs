@@ -1,18 +1,13 @@
-//! Backups of the etcd keyspace, and the command line of the release before it.
+//! Backups of the etcd keyspace.
 
-use std::time::{Duration, Instant};
-
-use kvorum::client::Reply;
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::disk::FileDisk;
 use kvorum::snapshot;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
 use kvorum_etcd::{Error, Write};
-use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::cluster_version::{ETCD, NEWEST, STREAMS};
-use kvorum_protocol::command::{Transaction, TransactionBuilder};
-use kvorum_protocol::{ClusterId, ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
+use kvorum_protocol::ClusterId;
+use kvorum_protocol::cluster_version::ETCD;
 
 use super::*;
 use crate::support::replica::Replica;
@@ -42,24 +37,6 @@ fn restore(source: &Path, data: &Path) -> State {
     snapshot::load(&disk, &info, None, 1, 7, SessionBounds::default()).unwrap().1
 }
 
-/// Requests a snapshot as the command line of cluster version 6 does, and returns its first part.
-fn old_backup(server: &Server) -> Reply {
-    let (mut connection, mut empty) = (server.binary(), Vec::new());
-    TransactionBuilder::default().encode(&mut empty);
-    let (level, deadline) = (Some(Quorum::Majority), Instant::now() + Duration::from_secs(60));
-    let head = RequestHead { level, min_version: LogIndex(2), ..RequestHead::default() };
-    let read = Request::Read(Read::Transaction(Transaction::decode(&empty).unwrap()));
-    connection.call(head, &read, deadline).unwrap();
-    let mut call = |request| connection.call(RequestHead::default(), &request, deadline).unwrap();
-    match call(Request::Snapshot) {
-        Reply::Number(index) => {
-            let read = SnapshotRead { index: LogIndex(index), offset: 0, bytes_max: 1 << 18 };
-            call(Request::SnapshotRead(read))
-        }
-        refusal => refusal,
-    }
-}
-
 #[test]
 fn each_restore_advances_the_revision_and_compacts_the_history() {
     let directory = tempfile::tempdir().unwrap();
@@ -70,11 +47,6 @@ fn each_restore_advances_the_revision_and_compacts_the_history() {
     let exported =
         works(&["export", "--keys-only", "--skip-unsupported", "--servers", server.address(), "-"]);
     assert_eq!(exported.lines().count(), 1, "{exported}");
-    let Reply::Error { code, message } = old_backup(&server) else { panic!("no refusal") };
-    assert!(
-        code == ErrorCode::BadRequest && message.contains("upgrade the command line"),
-        "{message}"
-    );
     server.terminate();
 
     let of_backup = restore(&path("backup"), &path("second"));
@@ -102,19 +74,4 @@ fn each_restore_of_one_backup_starts_at_a_higher_revision() {
     });
     // The backup is from 1970, so the first leader has skipped all that it may.
     assert!(50_000_000_000_000 < revisions[0] && revisions[0] < revisions[1], "{revisions:?}");
-}
-
-#[test]
-fn the_release_of_version_6_makes_backups_while_the_keyspace_is_unused() {
-    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
-    let path = |name| directory.path().join(name);
-    works(&["cli", "--servers", server.address(), "XADD", "stream", "*", "field", "value"]);
-    let Reply::SnapshotPart { bytes, .. } = old_backup(&server) else { panic!("no snapshot") };
-    fs::write(path("old"), bytes).unwrap();
-    works(&["backup", "--servers", server.address(), text(&path("new"))]);
-    for (backup, data, version) in [("old", "one", STREAMS), ("new", "other", NEWEST)] {
-        let state = restore(&path(backup), &path(data));
-        assert_eq!((state.metadata.version, state.store.keys()), (version, 1));
-        assert!(!state.store.etcd.is_used());
-    }
 }

@@ -20,9 +20,6 @@ fn the_files_of_a_redis_with_modules_are_imported() {
     // This command has created the filter in Redis.
     run(client, "BF.INSERT twin CAPACITY 2 ITEMS a b c d e");
     assert_eq!(ask::<Vec<u8>>(client, "DUMP filter"), ask::<Vec<u8>>(client, "DUMP twin"));
-
-    let held = Server::start(&["--hold-cluster-version", "9"]);
-    import_file(&held, &[], VALUES).fails(&["needs cluster version 10"]);
 }
 
 #[test]

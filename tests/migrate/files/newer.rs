@@ -10,7 +10,7 @@ fn template(id: u8, names: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn hashes_with_templates_arrive_under_every_cluster_version() {
+fn hashes_with_templates_arrive() {
     let (long, later) = (noise(1, 400_000), LATER.parse().unwrap());
     let records = [
         [template(0, &["age", "name"]), template(9, &["x", &long])].concat(),
@@ -20,22 +20,18 @@ fn hashes_with_templates_arrive_under_every_cluster_version() {
         [vec![30], string("long name"), listpack("9 a b")].concat(),
     ];
     let file = rdb(15, &[&records.concat()]);
-    for flags in [&[][..], &["--hold-cluster-version=10"]] {
-        let server = Server::start(flags);
-        let client = &mut connect(server.address());
-        assert_eq!(import_file(&server, &[], &file).line(), "imported 4 keys");
-        assert_eq!(ask::<[String; 2]>(client, "HMGET packed age name"), ["36", "Ada"]);
-        assert_eq!(ask::<String>(client, "PEXPIRETIME packed"), LATER);
-        assert_eq!(ask::<[String; 2]>(client, "HMGET array age name"), ["41", "Bob"]);
-        for (key, field, value) in [("long value", "name", &*long), ("long name", &long, "b")] {
-            assert!(
-                redis::cmd("HGET").arg(key).arg(field).query::<String>(client).unwrap() == value
-            );
-        }
-        let commands = [file.clone(), himport("new", "a bb", "1 two"), aof("HINCRBY new a 1")];
-        import_file(&server, &["--replace"], &commands.concat()).line();
-        assert_eq!(ask::<[String; 2]>(client, "HMGET new a bb"), ["2", "two"]);
+    let server = Server::start(&[]);
+    let client = &mut connect(server.address());
+    assert_eq!(import_file(&server, &[], &file).line(), "imported 4 keys");
+    assert_eq!(ask::<[String; 2]>(client, "HMGET packed age name"), ["36", "Ada"]);
+    assert_eq!(ask::<String>(client, "PEXPIRETIME packed"), LATER);
+    assert_eq!(ask::<[String; 2]>(client, "HMGET array age name"), ["41", "Bob"]);
+    for (key, field, value) in [("long value", "name", &*long), ("long name", &long, "b")] {
+        assert!(redis::cmd("HGET").arg(key).arg(field).query::<String>(client).unwrap() == value);
     }
+    let commands = [file.clone(), himport("new", "a bb", "1 two"), aof("HINCRBY new a 1")];
+    import_file(&server, &["--replace"], &commands.concat()).line();
+    assert_eq!(ask::<[String; 2]>(client, "HMGET new a bb"), ["2", "two"]);
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! Search indexes, documents and filters. Another kvorum stands in for Redis, except where
 //! replication is needed.
 
-use kvorum::disk::FileDisk;
-use kvorum::snapshot::Downgrade;
 use rustix::process::Signal;
 
 use super::{Importer, Source, assert_equal, call, cli, run};
@@ -68,11 +66,9 @@ fn indexes_are_scanned_verified_and_exported() {
     export("").expect(1, "FT.CREATE \"h\"");
     export(" --skip-unsupported").expect(0, "FT.CREATE \"j\"");
 
-    let (store, held) = (Store::start(&[1, 1]), Server::start(&["--hold-cluster-version=9"]));
-    for (to, cause) in [(store.root().address(1), "sharded"), (held.address(), "version 10")] {
-        import(to, "").expect(1, cause);
-        import(to, " --skip-unsupported").expect(0, cause);
-    }
+    let store = Store::start(&[1, 1]);
+    import(store.root().address(1), "").expect(1, "sharded");
+    import(store.root().address(1), " --skip-unsupported").expect(0, "sharded");
 }
 
 #[test]
@@ -124,8 +120,6 @@ fn a_backup_keeps_the_indexes_and_so_does_json() {
     let backup = path.display();
     run(address, DATA);
     cli(address, &format!("backup {backup}")).expect(0, "");
-    let disk = FileDisk::open_read_only(directory.path());
-    assert!(Downgrade::open(&disk, "backup", 9).unwrap().is_none());
     cli(address, &format!("export --format=rdb {backup}.rdb"))
         .expect(1, "omits the search indexes");
     for flags in ["--format=json", &format!("--from {backup}")] {

@@ -51,20 +51,18 @@ fn a_scan_reads_newer_payloads_and_skips_unknown_types() {
 }
 
 #[test]
-fn hashes_with_templates_are_followed_under_every_cluster_version() {
+fn hashes_with_templates_are_followed() {
     let redis = Source::start("");
     let snapshot = rdb(15, &[&[242, 0, 1], &string("f"), &[30], &string("old"), &listpack("0 v")]);
     let stream = [aof("SELECT 0"), himport("new", "a bb", "1 two"), aof("SET done 1")].concat();
     let url = impostor::start(&redis, move |_, words| {
         (words[0] == "PSYNC").then(|| full_sync(&snapshot, &stream))
     });
-    for flags in [&[][..], &["--hold-cluster-version=10"]] {
-        let server = Server::start(flags);
-        let _importer = Importer::start(server.address(), &url);
-        wait_for_end(server.address());
-        let read = ["HGET old f", "HMGET new a bb"].map(|it| run(server.address(), it));
-        assert_eq!(read, ["$1 v", "*2 $1 1 $3 two"]);
-    }
+    let server = Server::start(&[]);
+    let _importer = Importer::start(server.address(), &url);
+    wait_for_end(server.address());
+    let read = ["HGET old f", "HMGET new a bb"].map(|it| run(server.address(), it));
+    assert_eq!(read, ["$1 v", "*2 $1 1 $3 two"]);
 }
 
 #[test]

@@ -26,12 +26,6 @@ fn a_write_below_the_majority_is_not_acknowledged_before_its_refusal() {
 }
 
 #[test]
-fn an_older_cluster_version_accepts_writes() {
-    let server = Server::start(&["--hold-cluster-version", "8"]);
-    assert_eq!(run(server.address(), &format!("{BEGIN}; SET a 1; INCR a")), ":2");
-}
-
-#[test]
 fn other_imports_and_a_recovery_name_the_step_that_helps() {
     let (server, source, directory) = (Server::start(&[]), Source::start(""), tempfile::tempdir());
     let (target, files) = (server.address(), directory.as_ref().unwrap().path().display());

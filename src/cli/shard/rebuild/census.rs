@@ -99,11 +99,7 @@ impl Census {
     pub fn lost<'a>(&'a self, group: &'a Group, list: &Group) -> Vec<&'a GroupMember> {
         let responding = self.responding(group);
         let stays = |member: &GroupMember| {
-            // A release before 0.1.4 does not report its id.
-            let is_it = |(address, report): Survivor<'_>| match report.extension.node {
-                0 => address == member.client,
-                node => node == member.id,
-            };
+            let is_it = |(_, report): Survivor<'_>| report.extension.node == member.id;
             list.members.iter().any(|it| it.id == member.id) && responding.clone().any(is_it)
         };
         let lists = responding.clone().map(|(_, it)| &it.status.group).chain([group]);

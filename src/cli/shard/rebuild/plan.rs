@@ -84,7 +84,8 @@ impl Plan {
                 plan.rebuilt.push(number);
             }
             let version = extension.cluster_version.try_into().unwrap_or(u16::MAX);
-            let is_old = version == 0 || census.is_sharded && !Rules::of(version).rebuilds_groups;
+            // A group without a leader cannot raise the version that it has stored.
+            let is_old = census.is_sharded && !Rules::of(version).rebuilds_groups;
             old.extend(is_old.then_some(number));
             let copies = extension.copies.clone();
             holdings.extend(status.map.clone().map(|map| Holdings { map, copies }));

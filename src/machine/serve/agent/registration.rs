@@ -34,7 +34,7 @@ impl Agent {
             }
         }
         if let Some(record) = placement.machine(self.layout.state.id).cloned() {
-            let set_aside = self.update_set_aside(connection, &stored.members, &record);
+            let set_aside = self.update_set_aside(&record);
             let token = Some(self.layout.state.token);
             placement.put_machine(Machine { token, set_aside, ..record });
             connection.replace(stored, placement)?;
@@ -43,18 +43,11 @@ impl Agent {
     }
 
     /// Deletes the discarded members that are set aside, and returns the list for the placement.
-    fn update_set_aside(
-        &mut self,
-        connection: &Connection,
-        members: &MembersLine,
-        record: &Machine,
-    ) -> Vec<SetAside> {
-        let recorded = &record.set_aside;
-        let found = set_aside::update(self.data(), recorded);
-        let found = found.inspect_err(|error| self.readiness.warn(error.to_string())).ok();
-        // An older release cannot change a placement that has the list.
-        let can_store = || connection.rules(members).is_ok_and(|it| it.lists_set_aside_members);
-        found.filter(|it| it != recorded && can_store()).unwrap_or_else(|| recorded.clone())
+    fn update_set_aside(&mut self, record: &Machine) -> Vec<SetAside> {
+        set_aside::update(self.data(), &record.set_aside).unwrap_or_else(|error| {
+            self.readiness.warn(error.to_string());
+            record.set_aside.clone()
+        })
     }
 
     fn first_placement(&self, line: &MembersLine, root: Identity) -> Placement {

@@ -166,8 +166,8 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
     let target = client.with(CallOptions::default());
     target.command(&ledger::advance("check", "", "", Duration::ZERO)).map_err(|error| {
         Error::fatal(format!(
-            "cannot record an import: {error}; following needs cluster version 7, which all \
-             members must support, and a kvorum user with +import +acl|setuser"
+            "cannot record an import: {error}; following needs a kvorum user with +import \
+             +acl|setuser"
         ))
     })?;
     let capacity = Capacity::of(&Groups::one(client))?;

@@ -185,7 +185,7 @@ fn count(client: &Client, shard: &Shard) -> Result<u64, Error> {
     Ok(count)
 }
 
-/// Returns the target's current version, or `None` below cluster version 9.
+/// Returns the target's current version, or `None` if the user may not read it.
 fn version(client: &Client) -> Result<Option<i64>, Error> {
     let calls =
         client.with(CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() });

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use kvorum_client::{CallOptions, Client, Quorum, Value};
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::detail::Detail;
 use kvorum_search::{Catalog, Schema};
@@ -21,7 +20,7 @@ use super::replay::is;
 use super::{Error, Words, default_if_refused, quoted, words};
 use crate::Notify;
 use crate::groups::{Groups, if_permitted};
-use crate::target::{Mode, Target};
+use crate::target::Mode;
 use info::{text, texts};
 
 pub(super) const DENIED: &str =
@@ -215,7 +214,7 @@ impl Indexes {
     /// Leaves out the indexes that a kvorum cannot have.
     ///
     /// # Errors
-    /// `skips` returned false for one, or a request failed.
+    /// `skips` returned false for one.
     pub fn supported(
         mut self,
         groups: &Groups,
@@ -224,26 +223,13 @@ impl Indexes {
         let skip =
             |what: String| if skips(&what) { Ok(()) } else { Err(Error::unsupported(&what)) };
         self.elsewhere.drain(..).try_for_each(|it| skip(format!("{it}: {ONLY_DATABASE_0}")))?;
-        if self.is_empty() {
-            return Ok(self);
-        }
-        let target = Target::connect(groups.clone())?;
         for (name, schema) in self.schemas.clone() {
             let words = Vec::from_iter(schema.iter().map(Vec::as_slice));
-            let rules = Rules::of(target.cluster_version());
             let cause = match Schema::parse(&words) {
                 _ if schema.is_empty() => "the reply to FT.INFO has an unknown format".into(),
                 Err(error) => error.0,
                 _ if groups.map().is_some() => "a sharded store has no search".into(),
-                _ if Schema::parse_under(rules, &words).is_err() => {
-                    "FILTER and LANGUAGE need cluster version 11, so all members must run release \
-                     0.1.5 or later without --hold-cluster-version"
-                        .into()
-                }
-                _ if rules.has_modules => continue,
-                _ => "search needs cluster version 10, so all members must run release 0.1.4 or \
-                      later without --hold-cluster-version"
-                    .into(),
+                Ok(_) => continue,
             };
             skip(format!("{}: {}", describe(&name), cause.trim_start_matches("ERR ")))?;
             self.schemas.remove(&name);

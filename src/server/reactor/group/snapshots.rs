@@ -60,12 +60,12 @@ impl SnapshotDriver {
                 SnapshotRequest::Take(to) => snapshots.demand(to),
                 SnapshotRequest::Save => snapshots.save(),
                 SnapshotRequest::Read(to, read) => self.reads.submit(to, read),
-                SnapshotRequest::BeginStream(to, format) => {
-                    if self.streams.begin(to, format, node.applied()) {
+                SnapshotRequest::BeginStream(to, export) => {
+                    if self.streams.begin(to, export, node.applied()) {
                         snapshots.save();
                     }
                 }
-                SnapshotRequest::ReadStream(to, read) => self.streams.next(to, read, now.monotonic),
+                SnapshotRequest::ReadStream(to) => self.streams.next(to, now.monotonic),
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::threads;
 
 pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
-pub use streams::{Format, Streams};
+pub use streams::{ExportRequest, Streams};
 
 /// The message for a reader whose snapshot is closed.
 const EVICTED: &str = "a backup or an export was aborted, because writes need the disk space of \

@@ -16,7 +16,7 @@ use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{PartReader, SnapshotError};
 use mio::Waker;
 
-use super::{EVICTED, Format};
+use super::{EVICTED, ExportRequest};
 use crate::threads;
 
 /// The most reads in flight.
@@ -37,10 +37,10 @@ pub enum SnapshotRequest {
     Save,
     /// Read a part of a snapshot.
     Read(ReplyTo, SnapshotRead),
-    /// Begin a converted stream of at least the current state.
-    BeginStream(ReplyTo, Format),
-    /// Read the stream's next part: a `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
-    ReadStream(ReplyTo, Option<SnapshotRead>),
+    /// Begin an export of at least the current state.
+    BeginStream(ReplyTo, ExportRequest),
+    /// Read the export's next part.
+    ReadStream(ReplyTo),
 }
 
 /// The result of a read.

@@ -1,4 +1,4 @@
-//! Sends converted snapshots to clients: exports, and backups for older releases.
+//! Sends exports to clients: snapshots that are converted to JSON lines.
 //!
 //! A stream belongs to one connection. It waits for a snapshot of at least the state at its start,
 //! which makes it a point-in-time view. A thread of its own then converts the file, one part per
@@ -13,22 +13,24 @@ use kvorum_core::{Instant, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{EXPORT_IDLE_MAX, EXPORTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use kvorum_protocol::resp::{Reply, encode_bulk};
-use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{Downgrade, Export, Extras, SnapshotError, snapshot_name};
+use kvorum_storage::snapshot::{Export, Extras, SnapshotError, snapshot_name};
 use mio::Waker;
 
 use super::EVICTED;
 use super::reads::lower_priority;
 use crate::threads;
 
-/// The output format of a stream.
+/// An `EXPORT BEGIN`, with the permissions of its user.
 #[derive(Clone, Copy, Debug)]
-pub enum Format {
-    /// JSON lines, read with `EXPORT NEXT`.
-    Export { options: ExportOptions, may_read_libraries: bool, may_read_indexes: bool },
-    /// A snapshot of this older cluster version, read in order with `SNAPSHOT_READ`.
-    Downgrade(u16),
+pub struct ExportRequest {
+    /// The options of the command.
+    pub options: ExportOptions,
+    /// Whether the extras may include the function libraries.
+    pub may_read_libraries: bool,
+    /// Whether the extras may include the search indexes.
+    pub may_read_indexes: bool,
 }
 
 /// The reply to a request about a stream.
@@ -38,15 +40,6 @@ pub enum StreamReply {
     Begun(LogIndex),
     /// A part of an export, as a RESP bulk string, or its extras.
     Lines(Vec<u8>),
-    /// A part of a downgraded snapshot.
-    Part {
-        /// The snapshot's index.
-        index: LogIndex,
-        /// The length of the whole file.
-        total_bytes: u64,
-        /// The part.
-        bytes: Vec<u8>,
-    },
     /// The export is complete.
     End,
     /// The request failed.
@@ -59,24 +52,19 @@ impl StreamReply {
         match self {
             StreamReply::Begun(index) => Response::Number(index.0),
             StreamReply::Lines(reply) => Response::Reply { version, reply },
-            StreamReply::Part { index, total_bytes, bytes } => {
-                Response::SnapshotPart { index: *index, total_bytes: *total_bytes, bytes }
-            }
             StreamReply::End => Response::Reply { version, reply: b"_\r\n" },
             StreamReply::Failed(code, message) => Response::Error { code: *code, message },
         }
     }
 }
 
-/// A request for the next part: the `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
-type Job = (ReplyTo, Option<SnapshotRead>);
 type Done = (ReplyTo, StreamReply);
 
 enum Stream {
     /// The snapshot must cover `applied`.
-    AwaitsSnapshot { to: ReplyTo, format: Format, applied: LogIndex },
+    AwaitsSnapshot { to: ReplyTo, request: ExportRequest, applied: LogIndex },
     /// Dropping `jobs` ends the thread after it has answered them all.
-    Running { jobs: Sender<Job>, used_at: Instant, index: LogIndex },
+    Running { jobs: Sender<ReplyTo>, used_at: Instant, index: LogIndex },
     /// Its snapshot is closed, and the next request fails.
     Evicted,
 }
@@ -102,7 +90,7 @@ impl Streams {
     }
 
     /// Begins a stream of at least the state at `applied`. Returns whether it needs a snapshot.
-    pub fn begin(&mut self, to: ReplyTo, format: Format, applied: LogIndex) -> bool {
+    pub fn begin(&mut self, to: ReplyTo, request: ExportRequest, applied: LogIndex) -> bool {
         let is_waiting = |stream: &&Stream| matches!(stream, Stream::AwaitsSnapshot { .. });
         let threads = Arc::strong_count(&self.done) - 1;
         if self.streams.contains_key(&to.connection) {
@@ -111,14 +99,14 @@ impl Streams {
             let message = format!("{EXPORTS_MAX} exports are in progress; try again later");
             self.refuse(to, ErrorCode::Busy, &message);
         } else {
-            self.streams.insert(to.connection, Stream::AwaitsSnapshot { to, format, applied });
+            self.streams.insert(to.connection, Stream::AwaitsSnapshot { to, request, applied });
             return true;
         }
         false
     }
 
     /// Requests the next part of a connection's stream.
-    pub fn next(&mut self, to: ReplyTo, read: Option<SnapshotRead>, now: Instant) {
+    pub fn next(&mut self, to: ReplyTo, now: Instant) {
         if let Some(Stream::Evicted) = self.streams.get(&to.connection) {
             self.streams.remove(&to.connection);
             return self.refuse(to, ErrorCode::DiskFull, EVICTED);
@@ -133,7 +121,7 @@ impl Streams {
             return self.refuse(to, ErrorCode::BadRequest, &message);
         };
         *used_at = now;
-        jobs.send((to, read)).expect("the thread runs until the stream is dropped");
+        jobs.send(to).expect("the thread runs until the stream is dropped");
     }
 
     /// Ends the streams of snapshots before the `newest` one.
@@ -165,8 +153,8 @@ impl Streams {
         }
         for (connection, stream) in std::mem::take(&mut self.streams) {
             let stream = match stream {
-                Stream::AwaitsSnapshot { to, format, applied } if applied <= snapshots.index => {
-                    self.start(to, format, snapshots.index, now)
+                Stream::AwaitsSnapshot { to, request, applied } if applied <= snapshots.index => {
+                    self.start(to, request, snapshots.index, now)
                 }
                 Stream::AwaitsSnapshot { to, .. } if !snapshots.in_progress => {
                     let message =
@@ -187,7 +175,7 @@ impl Streams {
     fn start(
         &mut self,
         to: ReplyTo,
-        format: Format,
+        request: ExportRequest,
         index: LogIndex,
         now: Instant,
     ) -> Option<Stream> {
@@ -204,11 +192,11 @@ impl Streams {
                 }
             };
             let name = snapshot_name(index);
-            let mut converter = Converter::open(&*disk, &name, format, index);
+            let mut converter = Converter::open(&*disk, &name, request);
             reply(to, converter.as_ref().map_or_else(Clone::clone, |_| StreamReply::Begun(index)));
-            for (to, read) in received {
+            for to in received {
                 let part = converter.as_mut().map_err(|failure| failure.clone());
-                let part = part.and_then(|converter| converter.next(read));
+                let part = part.and_then(Converter::next);
                 // After a failure, no later part may look like the continuation of the stream.
                 reply(
                     to,
@@ -252,28 +240,13 @@ fn encode_extras(extras: &Extras) -> Vec<u8> {
     out
 }
 
-fn has_newer_types() -> StreamReply {
-    let message = "the data includes collections, streams, etcd keys, Memcached items or Consul \
-                   data that this kvorum command line cannot read; upgrade the command line";
-    StreamReply::Failed(ErrorCode::BadRequest, message.to_owned())
-}
-
-#[expect(clippy::large_enum_variant, reason = "each stream has one")]
-enum Source<'a> {
-    Export(Export<'a>),
-    Downgrade(Downgrade<'a>),
-}
-
-/// Cuts the output of a source into parts.
+/// Cuts an export into parts.
 struct Converter<'a> {
-    source: Source<'a>,
-    index: LogIndex,
+    export: Export<'a>,
     /// Output, of which the first `taken` bytes are sent.
     buffer: Vec<u8>,
     taken: usize,
-    /// The number of bytes sent in all.
-    offset: u64,
-    /// The extras of an export, if they are requested and not sent yet.
+    /// The extras of the export, if they are requested and not sent yet.
     extras: Option<Extras>,
 }
 
@@ -281,90 +254,59 @@ impl<'a> Converter<'a> {
     fn open(
         disk: &'a dyn Disk,
         name: &'a str,
-        format: Format,
-        index: LogIndex,
+        request: ExportRequest,
     ) -> Result<Converter<'a>, StreamReply> {
-        let mut extras = None;
-        let source = match format {
-            Format::Export { options, may_read_libraries, may_read_indexes } => {
-                let mut export = Export::open(disk, name, options, None).map_err(failed)?;
-                extras = options.includes_extras.then(|| std::mem::take(&mut export.extras));
-                if let Some(Extras { withheld, libraries, indexes, .. }) = &mut extras {
-                    if !may_read_libraries {
-                        *withheld += std::mem::take(libraries).len() as u64;
-                    }
-                    if !may_read_indexes {
-                        *withheld += u64::from(!std::mem::take(indexes).is_empty());
-                    }
-                }
-                Source::Export(export)
+        let ExportRequest { options, may_read_libraries, may_read_indexes } = request;
+        let mut export = Export::open(disk, name, options, None).map_err(failed)?;
+        let mut extras = options.includes_extras.then(|| std::mem::take(&mut export.extras));
+        if let Some(Extras { withheld, libraries, indexes, .. }) = &mut extras {
+            if !may_read_libraries {
+                *withheld += std::mem::take(libraries).len() as u64;
             }
-            Format::Downgrade(version) => {
-                let source = Downgrade::open(disk, name, version).map_err(failed)?;
-                Source::Downgrade(source.ok_or_else(has_newer_types)?)
+            if !may_read_indexes {
+                *withheld += u64::from(!std::mem::take(indexes).is_empty());
             }
-        };
-        Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0, extras })
+        }
+        Ok(Converter { export, buffer: Vec::new(), taken: 0, extras })
     }
 
-    fn next(&mut self, read: Option<SnapshotRead>) -> Result<StreamReply, StreamReply> {
-        if let Some(extras) = self.extras.take_if(|_| read.is_none()) {
+    fn next(&mut self) -> Result<StreamReply, StreamReply> {
+        if let Some(extras) = self.extras.take() {
             return Ok(StreamReply::Lines(encode_extras(&extras)));
         }
-        let index = self.index;
-        match (&self.source, read) {
-            (Source::Export(_), None) => Ok(match self.take(usize::MAX).map_err(failed)? {
-                [] => self.end_export(),
-                lines => {
-                    let mut reply = Vec::new();
-                    encode_bulk(&mut reply, lines);
-                    StreamReply::Lines(reply)
-                }
-            }),
-            (Source::Downgrade(source), Some(read))
-                if read.offset == self.offset && read.offset < source.total_bytes() =>
-            {
-                let total_bytes = source.total_bytes();
-                let bytes = self.take(read.bytes_max as usize).map_err(failed)?.to_vec();
-                Ok(StreamReply::Part { index, total_bytes, bytes })
+        Ok(match self.take().map_err(failed)? {
+            [] => self.end_export(),
+            lines => {
+                let mut reply = Vec::new();
+                encode_bulk(&mut reply, lines);
+                StreamReply::Lines(reply)
             }
-            _ => {
-                let message = "this is not the next part of the connection's stream".to_owned();
-                Err(StreamReply::Failed(ErrorCode::BadRequest, message))
-            }
-        }
+        })
     }
 
     /// Ends an export. Without `EXTRAS`, an empty part comes first if it has omitted Consul's
     /// records, and two empty lines if it has omitted search indexes.
     fn end_export(&mut self) -> StreamReply {
-        let Source::Export(export) = &mut self.source else { return StreamReply::End };
-        if !std::mem::take(&mut export.extras.indexes).is_empty() {
+        if !std::mem::take(&mut self.export.extras.indexes).is_empty() {
             return StreamReply::Lines(b"$2\r\n\n\n\r\n".into());
         }
-        if std::mem::take(&mut export.extras.consul) > 0 {
+        if std::mem::take(&mut self.export.extras.consul) > 0 {
             return StreamReply::Lines(b"$0\r\n\r\n".into());
         }
         StreamReply::End
     }
 
-    /// Returns the next bytes. Only the last part is shorter than the limits allow.
-    fn take(&mut self, bytes_max: usize) -> Result<&[u8], SnapshotError> {
-        let bytes_max = bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
-        while self.buffer.len() - self.taken < bytes_max {
+    /// Returns the next bytes. Only the last part is shorter than the limit.
+    fn take(&mut self) -> Result<&[u8], SnapshotError> {
+        while self.buffer.len() - self.taken < SNAPSHOT_CHUNK_BYTES_MAX {
             self.buffer.drain(..std::mem::take(&mut self.taken));
-            let has_more = match &mut self.source {
-                Source::Export(source) => source.append_next(&mut self.buffer)?,
-                Source::Downgrade(source) => source.append_next(&mut self.buffer)?,
-            };
-            if !has_more {
+            if !self.export.append_next(&mut self.buffer)? {
                 break;
             }
         }
         let rest = &self.buffer[self.taken..];
-        let part = &rest[..rest.len().min(bytes_max)];
+        let part = &rest[..rest.len().min(SNAPSHOT_CHUNK_BYTES_MAX)];
         self.taken += part.len();
-        self.offset += part.len() as u64;
         Ok(part)
     }
 }

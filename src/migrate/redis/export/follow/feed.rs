@@ -411,8 +411,7 @@ fn explain(error: kvorum_client::Error) -> Error {
     match Error::from(error) {
         error if error.is_transient => error,
         error => Error::fatal(format!(
-            "cannot record an export: {error}; following needs cluster version 9, which all \
-             members must support, and a user with all permissions"
+            "cannot record an export: {error}; following needs a user with all permissions"
         )),
     }
 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use kvorum_commands::first_key;
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_CALLS_MAX};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, ProtocolError, parse_integer};
@@ -62,7 +61,6 @@ pub(super) struct Applier<'a, 'c> {
     progress: &'a Progress,
     /// The most bytes of commands in one request.
     bytes_max: usize,
-    rules: Rules,
     batch: Batch,
     args: Args,
     ttls: Ttls<'a>,
@@ -99,7 +97,6 @@ impl<'a, 'c> Applier<'a, 'c> {
             shard,
             ledger,
             bytes_max: target.request_bytes_max(),
-            rules: Rules::of(target.cluster_version()),
             target,
             progress,
             batch: Batch::default(),
@@ -244,7 +241,7 @@ impl<'a, 'c> Applier<'a, 'c> {
 
     fn replay(&mut self, command: &[&[u8]]) -> Result<(), Error> {
         let mut pushed = Ok(());
-        translate(command, self.bytes_max, self.rules, &mut |words| {
+        translate(command, self.bytes_max, &mut |words| {
             if pushed.is_ok() {
                 pushed = match self.screen.check(words) {
                     Ok(()) => self.database().and_then(|database| {
