@@ -28,7 +28,7 @@ impl Checker {
             probe: None,
             keeps_existing: false,
             limits,
-            reserved: Reserved(None),
+            reserved: Reserved::None,
         }
     }
 

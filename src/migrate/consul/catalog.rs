@@ -58,6 +58,7 @@ impl Catalog {
             if serf.as_ref().is_some_and(|it| it.status() == Status::Critical) {
                 let name = Name(node.name.as_bytes());
                 notify(&format!("skipped: node {name} with its services: its agent has failed"));
+                summary.failed_nodes += 1;
                 continue;
             }
             node.is_agent = serf.is_some();
