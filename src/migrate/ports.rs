@@ -1,7 +1,6 @@
 //! Checks that a target can serve the clients of Memcached or Consul, and finds their database.
 
 use kvorum_client::Client;
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 
 use crate::Notify;
 use crate::groups::{Groups, served_databases};
@@ -42,13 +41,6 @@ impl Port {
             )));
         }
         let target = Target::connect(groups)?;
-        let version = target.cluster_version();
-        if !Rules::of(version).includes(RELEASE_0_1_3) {
-            return Err(Error::fatal(format!(
-                "{name} clients need cluster version {RELEASE_0_1_3}, and the target has \
-                 {version}; upgrade all members, and remove --hold-cluster-version"
-            )));
-        }
         target.check_writable()?;
         Ok(target)
     }
