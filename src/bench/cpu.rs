@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::{fs, io};
+
+use procfs::net::{TcpState, tcp, tcp6};
+use procfs::process::{FDTarget, Process, Task, all_processes};
 
 /// The CPU time of every thread of some processes at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct CpuTimes {
     /// Nanoseconds, by thread id.
-    threads: HashMap<u32, u64>,
+    threads: HashMap<i32, u64>,
 }
 
 /// How much CPU time was used between two moments.
@@ -25,18 +26,9 @@ impl CpuTimes {
     /// Reads the times of the processes with these ids. A process that is gone has none.
     #[must_use]
     pub fn read(pids: &[u32]) -> CpuTimes {
-        let mut threads = HashMap::new();
-        for pid in pids {
-            let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else {
-                continue;
-            };
-            for task in tasks.flatten() {
-                let id = task.file_name().to_str().and_then(|name| name.parse().ok());
-                if let (Some(id), Some(ns)) = (id, thread_ns(&task.path())) {
-                    threads.insert(id, ns);
-                }
-            }
-        }
+        let processes = pids.iter().flat_map(|pid| Process::new(pid.cast_signed()));
+        let tasks = processes.flat_map(|process| process.tasks()).flatten().flatten();
+        let threads = tasks.filter_map(|task| Some((task.tid, thread_ns(&task)?))).collect();
         CpuTimes { threads }
     }
 
@@ -44,7 +36,7 @@ impl CpuTimes {
     /// ended in between are not counted.
     #[must_use]
     pub fn since(&self, earlier: &CpuTimes) -> Option<CpuUse> {
-        let used = |(id, ns): (&u32, &u64)| {
+        let used = |(id, ns): (&i32, &u64)| {
             ns.saturating_sub(earlier.threads.get(id).copied().unwrap_or(0))
         };
         let busiest_thread_ns = self.threads.iter().map(used).max()?;
@@ -53,24 +45,12 @@ impl CpuTimes {
 }
 
 /// Nanoseconds on a CPU: from `schedstat` where the kernel keeps it, else in ticks from `stat`.
-fn thread_ns(task: &Path) -> Option<u64> {
-    let schedstat = fs::read_to_string(task.join("schedstat")).ok();
-    schedstat.as_deref().and_then(schedstat_ns).or_else(|| {
-        let stat = fs::read_to_string(task.join("stat")).ok()?;
-        Some(stat_ticks(&stat)? * 1_000_000_000 / rustix::param::clock_ticks_per_second())
+fn thread_ns(task: &Task) -> Option<u64> {
+    let exact = task.schedstat().ok().map(|it| it.sum_exec_runtime);
+    exact.filter(|ns| *ns > 0).or_else(|| {
+        let stat = task.stat().ok()?;
+        Some((stat.utime + stat.stime) * 1_000_000_000 / procfs::ticks_per_second())
     })
-}
-
-/// The first field; all are 0 in kernels that do not count.
-fn schedstat_ns(schedstat: &str) -> Option<u64> {
-    schedstat.split(' ').next()?.parse().ok().filter(|&ns| ns > 0)
-}
-
-/// utime and stime, the 14th and 15th field. The second is a name in parentheses that may hold
-/// spaces and parentheses itself.
-fn stat_ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
 }
 
 /// The process that listens on this loopback address; `None` when the address is elsewhere, or
@@ -80,32 +60,14 @@ pub fn find_listener(address: SocketAddr) -> Option<u32> {
     if !address.ip().is_loopback() {
         return None;
     }
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
-    let link = tables.into_iter().find_map(|table| {
-        let table = fs::read_to_string(table).ok()?;
-        Some(format!("socket:[{}]", listening_inode(&table, address.port())?))
+    let mut sockets = [tcp, tcp6].into_iter().flat_map(|table| table()).flatten();
+    let listener = sockets
+        .find(|it| it.state == TcpState::Listen && it.local_address.port() == address.port())?;
+    let owner = all_processes().ok()?.flatten().find(|process| {
+        let mut descriptors = process.fd().into_iter().flatten().flatten();
+        descriptors.any(|it| it.target == FDTarget::Socket(listener.inode))
     })?;
-    processes().ok()?.find(|pid| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
-        descriptors.into_iter().flatten().flatten().any(|descriptor| {
-            fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == link.as_str())
-        })
-    })
-}
-
-fn processes() -> io::Result<impl Iterator<Item = u32>> {
-    let entries = fs::read_dir("/proc")?;
-    Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
-}
-
-/// The inode of the socket in state LISTEN (0A) with this local port.
-fn listening_inode(table: &str, port: u16) -> Option<u64> {
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (_, local_port) = fields.get(1)?.rsplit_once(':')?;
-        let listens = *fields.get(3)? == "0A" && u16::from_str_radix(local_port, 16) == Ok(port);
-        if listens { fields.get(9)?.parse().ok() } else { None }
-    })
+    Some(owner.pid.cast_unsigned())
 }
 
 #[cfg(test)]
@@ -139,20 +101,5 @@ mod tests {
     fn missing_processes_have_no_cpu_times() {
         let none = CpuTimes::read(&[]);
         assert_eq!(none.since(&none), None);
-    }
-
-    #[test]
-    fn the_fields_of_the_kernel_are_read() {
-        assert_eq!(schedstat_ns("641381 0 1\n"), Some(641_381));
-        assert_eq!(schedstat_ns("0 0 0\n"), None);
-        let stat = "7 (a) b (c) S 1 1 1 0 -1 4194560 100 0 0 0 12 34 0 0 20 0 1 0 5 6 7";
-        assert_eq!(stat_ticks(stat), Some(46));
-        let table = concat!(
-            "  sl  local_address rem_address   st tx_queue rx_queue ...\n",
-            "   0: 0100007F:18EB 00000000:0000 01 0:0 00:0 0 0 0 111 1\n",
-            "   1: 0100007F:18EB 00000000:0000 0A 0:0 00:0 0 0 0 222 1\n",
-        );
-        assert_eq!(listening_inode(table, 6379), Some(222));
-        assert_eq!(listening_inode(table, 80), None);
     }
 }

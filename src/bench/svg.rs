@@ -1,219 +1,161 @@
 //! Renders a timeline as SVG: read and write throughput in separate panels, and latency on a
 //! logarithmic scale below. Periods without replies are shaded and labelled with their duration.
 
-use std::fmt::{self, Display, Write as _};
+use std::io;
 use std::ops::Range;
+
+use plotters::coord::Shift;
+use plotters::coord::types::RangedCoordf64;
+use plotters::prelude::{
+    Cartesian2d, ChartBuilder, Circle, Color as _, DrawingArea, DrawingAreaErrorKind,
+    IntoDrawingArea as _, IntoFont as _, PathElement, RGBColor, Rectangle, SVGBackend, WHITE,
+};
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::timeline::{Point, Timeline};
 
-const WIDTH: f64 = 960.0;
-const LEFT: f64 = 64.0;
-const RIGHT: f64 = 932.0;
-
-/// Where the first panel begins.
-const TOP: f64 = 100.0;
-
-/// The space for a heading between two panels.
-const BETWEEN: f64 = 48.0;
-
-/// Below the last panel: the times.
-const BELOW: f64 = 56.0;
+/// The layout, in pixels.
+const WIDTH: u32 = 960;
+const HEADER_HEIGHT: u32 = 64;
+const PANEL_HEIGHT: u32 = 240;
+const MARGIN: i32 = 32;
+const LEFT: i32 = 64;
+const LINE_HEIGHT: i32 = 16;
 
 /// A period without replies counts as a gap only if this many were expected, because empty
 /// intervals are normal at low rates.
 const MISSED_MIN: f64 = 10.0;
 
-const BLUE: &str = "#1f6feb";
-const GREEN: &str = "#1a7f37";
-const ORANGE: &str = "#bc4c00";
-const RED: &str = "#cf222e";
+const TEXT: RGBColor = RGBColor(0x1f, 0x23, 0x28);
+const GRID: RGBColor = RGBColor(0xe4, 0xe8, 0xec);
+const BLUE: RGBColor = RGBColor(0x1f, 0x6f, 0xeb);
+const GREEN: RGBColor = RGBColor(0x1a, 0x7f, 0x37);
+const ORANGE: RGBColor = RGBColor(0xbc, 0x4c, 0x00);
+const RED: RGBColor = RGBColor(0xcf, 0x22, 0x2e);
+const PURPLE: RGBColor = RGBColor(0x66, 0x39, 0xba);
 
-const STYLE: &str = "\
-text { font: 12px system-ui, 'Helvetica Neue', Arial, sans-serif; fill: #1f2328 } \
-.title { font-size: 18px; font-weight: 600 } \
-.heading { font-size: 13px; font-weight: 600 } \
-.quiet { fill: #59636e } \
-.grid { stroke: #e4e8ec; stroke-width: 1 } \
-.line { fill: none; stroke-width: 1.8; stroke-linejoin: round; stroke-linecap: round } \
-.area { stroke: none; fill-opacity: 0.1 } \
-.gap { fill: #cf222e; fill-opacity: 0.09 } \
-.lost { fill: #a40e26; font-weight: 600; paint-order: stroke; stroke: #ffffff; stroke-width: 4px } \
-.happened { fill: #6639ba; paint-order: stroke; stroke: #ffffff; stroke-width: 4px } \
-.mark { stroke: #8250df; stroke-width: 1.2; stroke-dasharray: 4 3 }";
+const FONT: (&str, u32) = ("sans-serif", 15);
+const TITLE_FONT: (&str, u32) = ("sans-serif", 22);
 
-#[derive(Clone, Copy)]
-struct Panel {
-    top: f64,
-    bottom: f64,
-}
+/// A part of the picture, with coordinates in pixels.
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-impl Panel {
-    /// The height of a share of the panel, from its bottom.
-    fn y(&self, share: f64) -> f64 {
-        self.bottom - share * (self.bottom - self.top)
-    }
+/// The space between the axes of a panel, with seconds from left to right.
+type Plot<'a> = DrawingArea<SVGBackend<'a>, Cartesian2d<RangedCoordf64, RangedCoordf64>>;
 
-    /// The next one, `height` pixels high.
-    fn below(&self, height: f64) -> Panel {
-        let top = self.bottom + BETWEEN;
-        Panel { top, bottom: top + height }
-    }
-}
+type Drawn<T = ()> = Result<T, DrawingAreaErrorKind<io::Error>>;
 
 /// One line of a panel.
-struct Series<'a> {
-    name: &'a str,
-    colour: &'a str,
-    /// Where each point is, as a share of the panel; `None` interrupts the line.
-    shares: Vec<Option<f64>>,
+struct Series {
+    name: &'static str,
+    colour: RGBColor,
+    value: fn(&Point) -> u64,
 }
 
-/// Requests of one kind.
-struct Kind {
-    heading: &'static str,
-    colour: &'static str,
-    count: fn(&Point) -> u64,
-}
+const THROUGHPUTS: [Series; 2] = [
+    Series { name: "Reads per second", colour: BLUE, value: |point| point.reads },
+    Series { name: "Writes per second", colour: GREEN, value: |point| point.writes },
+];
 
-impl Kind {
-    /// How many there were in each interval.
-    fn counts(&self, timeline: &Timeline) -> Vec<u64> {
-        timeline.points().iter().map(self.count).collect()
+const LATENCIES: [Series; 3] = [
+    Series { name: "p50", colour: BLUE, value: |point| point.p50_ns },
+    Series { name: "p99", colour: ORANGE, value: |point| point.p99_ns },
+    Series { name: "max", colour: RED, value: |point| point.max_ns },
+];
+
+impl Series {
+    fn values(&self, timeline: &Timeline) -> Vec<u64> {
+        timeline.points().iter().map(self.value).collect()
     }
 }
-
-const READS: Kind = Kind { heading: "Reads per second", colour: BLUE, count: |point| point.reads };
-const WRITES: Kind =
-    Kind { heading: "Writes per second", colour: GREEN, count: |point| point.writes };
 
 /// The picture of `timeline` as an SVG document.
 pub(crate) fn render(timeline: &Timeline, title: &str, subtitle: &str) -> String {
     let mut svg = String::new();
-    write_picture(&mut svg, timeline, title, subtitle).expect("writing to a String cannot fail");
+    draw_picture(&mut svg, timeline, title, subtitle).expect("writing to a String cannot fail");
     svg
 }
 
-fn write_picture(
-    svg: &mut String,
+fn draw_picture(svg: &mut String, timeline: &Timeline, title: &str, subtitle: &str) -> Drawn {
+    let is_seen = |series: &&Series| series.values(timeline).iter().any(|count| *count > 0);
+    let mut throughputs = Vec::from_iter(&THROUGHPUTS);
+    if throughputs.iter().any(is_seen) {
+        throughputs.retain(is_seen);
+    }
+    let height = HEADER_HEIGHT + PANEL_HEIGHT * if throughputs.len() == 1 { 2 } else { 3 };
+    let picture = SVGBackend::with_string(svg, (WIDTH, height)).into_drawing_area();
+    picture.fill(&WHITE)?;
+    picture.draw_text(&printable(title), &TITLE_FONT.into_font().color(&TEXT), (LEFT, 16))?;
+    draw_label(&picture, subtitle, (LEFT, 44), HPos::Left, TEXT)?;
+    let panels = picture.split_vertically(HEADER_HEIGHT).1.split_evenly((throughputs.len() + 1, 1));
+    let mut plots = Vec::new();
+    for (series, panel) in throughputs.iter().zip(&panels) {
+        plots.push(draw_throughput(panel, timeline, series)?);
+    }
+    // The names of the events are staggered, so that they stay readable.
+    for (mark, row) in timeline.marks().iter().zip((3..7).cycle()) {
+        draw_note(&plots[0], &mark.words, mark.at_ns as f64 / 1e9, row, PURPLE)?;
+    }
+    draw_latency(&panels[throughputs.len()], timeline)?;
+    picture.present()
+}
+
+/// Returns the time at a number of intervals from the start.
+fn seconds(timeline: &Timeline, intervals: f64) -> f64 {
+    intervals * timeline.interval_ns() as f64 / 1e9
+}
+
+/// Draws what all panels have: the heading, the axes, and a line at each event.
+fn draw_frame<'a>(
+    panel: &Area<'a>,
     timeline: &Timeline,
-    title: &str,
-    subtitle: &str,
-) -> fmt::Result {
-    let is_seen = |kind: &Kind| timeline.points().iter().any(|point| (kind.count)(point) > 0);
-    let mut kinds = vec![READS, WRITES];
-    if kinds.iter().any(is_seen) {
-        kinds.retain(is_seen);
+    heading: &str,
+    range: Range<f64>,
+    labels_max: usize,
+    label: fn(f64) -> String,
+) -> Drawn<Plot<'a>> {
+    let marks = Vec::from_iter(timeline.marks().iter().map(|mark| mark.at_ns as f64 / 1e9));
+    let intervals = timeline.points().len().max(1) as f64;
+    let end = seconds(timeline, intervals).max(marks.last().copied().unwrap_or_default());
+    draw_label(panel, heading, (LEFT, LINE_HEIGHT / 2), HPos::Left, TEXT)?;
+    let mut chart = ChartBuilder::on(panel)
+        .margin_top(MARGIN)
+        .margin_right(MARGIN)
+        .x_label_area_size(MARGIN + LINE_HEIGHT)
+        .y_label_area_size(LEFT)
+        .build_cartesian_2d(0.0..end, range.clone())?;
+    chart
+        .configure_mesh()
+        .max_light_lines(0)
+        .bold_line_style(GRID)
+        .axis_style(GRID)
+        .label_style(FONT)
+        .x_desc("time (s)")
+        .x_label_formatter(&|at| short(*at))
+        .y_labels(labels_max)
+        .y_label_formatter(&|value| label(*value))
+        .draw()?;
+    let plot = chart.plotting_area().clone();
+    for at in marks {
+        plot.draw(&PathElement::new([(at, range.start), (at, range.end)], PURPLE))?;
     }
-    let high = if kinds.len() == 1 { 220.0 } else { 150.0 };
-    let first = Panel { top: TOP, bottom: TOP + high };
-    let mut panels = vec![first];
-    for _ in 1..kinds.len() {
-        panels.push(panels[panels.len() - 1].below(high));
-    }
-    let last = panels[panels.len() - 1];
-    let latency = last.below(180.0);
-    let height = latency.bottom + BELOW;
-    writeln!(
-        svg,
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n\
-         <title>{}</title>\n<style>{STYLE}</style>\n\
-         <rect width=\"{WIDTH}\" height=\"{height}\" fill=\"#ffffff\"/>",
-        Escaped(title),
-    )?;
-    write_text(svg, LEFT, 32.0, "start", "title", title)?;
-    write_text(svg, LEFT, 53.0, "start", "quiet", subtitle)?;
-    let time = TimeAxis::new(timeline);
-    for (kind, panel) in kinds.iter().zip(&panels) {
-        write_throughput(svg, timeline, &time, *panel, kind)?;
-    }
-    write_failures(svg, timeline, &time, last)?;
-    write_latency(svg, timeline, &time, latency)?;
-    write_marks(svg, timeline, &time, &[&panels[..], &[latency]].concat())?;
-    for (kind, panel) in kinds.iter().zip(&panels) {
-        write_gap_lengths(svg, timeline, &time, *panel, kind)?;
-    }
-    write_text(svg, (LEFT + RIGHT) / 2.0, latency.bottom + 40.0, "middle", "", "time (s)")?;
-    writeln!(svg, "</svg>")
+    Ok(plot)
 }
 
-/// Seconds from left to right.
-struct TimeAxis {
-    interval_s: f64,
-    end_s: f64,
-}
-
-impl TimeAxis {
-    fn new(timeline: &Timeline) -> TimeAxis {
-        let interval_s = timeline.interval_ns() as f64 / 1e9;
-        let last_mark = timeline.marks().last().map_or(0.0, |mark| mark.at_ns as f64 / 1e9);
-        let end_s = (interval_s * timeline.points().len().max(1) as f64).max(last_mark);
-        TimeAxis { interval_s, end_s }
+fn draw_throughput<'a>(panel: &Area<'a>, timeline: &Timeline, series: &Series) -> Drawn<Plot<'a>> {
+    let counts = series.values(timeline);
+    let highest = timeline.per_second(counts.iter().copied().max().unwrap_or(0));
+    let top = highest.max(1.0) * 1.1;
+    let plot = draw_frame(panel, timeline, series.name, 0.0..top, 6, short)?;
+    let mut rates = Vec::from_iter(counts.iter().map(|count| Some(timeline.per_second(*count))));
+    for gap in gaps(&counts) {
+        let [start, end] = [gap.start, gap.end].map(|index| seconds(timeline, index as f64));
+        plot.draw(&Rectangle::new([(start, 0.0), (end, top)], RED.mix(0.1).filled()))?;
+        draw_note(&plot, &format!("no reply for {} s", short(end - start)), start, 7, RED)?;
+        rates[gap].fill(None);
     }
-
-    fn x(&self, seconds: f64) -> f64 {
-        LEFT + seconds / self.end_s * (RIGHT - LEFT)
-    }
-
-    /// From the start of the first interval to the end of the last.
-    fn span(&self, intervals: &Range<usize>) -> (f64, f64) {
-        let edge = |index: usize| self.x(index as f64 * self.interval_s);
-        (edge(intervals.start), edge(intervals.end))
-    }
-
-    /// The middle of an interval.
-    fn x_of(&self, index: usize) -> f64 {
-        self.x((index as f64 + 0.5) * self.interval_s)
-    }
-
-    fn write(&self, svg: &mut String, panel: Panel, has_labels: bool) -> fmt::Result {
-        let step = round_step(self.end_s / 10.0);
-        let mut tick = 0.0;
-        while tick <= self.end_s * 1.0001 {
-            let x = self.x(tick);
-            write_grid(svg, (x, panel.top), (x, panel.bottom))?;
-            if has_labels {
-                let label = short(tick);
-                write_text(svg, x, panel.bottom + 18.0, "middle", "quiet", &label)?;
-            }
-            tick += step;
-        }
-        Ok(())
-    }
-}
-
-fn write_throughput(
-    svg: &mut String,
-    timeline: &Timeline,
-    time: &TimeAxis,
-    panel: Panel,
-    kind: &Kind,
-) -> fmt::Result {
-    let counts = kind.counts(timeline);
-    let rate = |count: u64| timeline.per_second(count);
-    let highest = rate(counts.iter().copied().max().unwrap_or(0)).max(1.0);
-    let step = round_step(highest / 4.0);
-    let top = (highest / step).ceil() * step;
-    time.write(svg, panel, false)?;
-    let mut tick = 0.0;
-    while tick <= top * 1.0001 {
-        write_level(svg, panel.y(tick / top), &short(tick))?;
-        tick += step;
-    }
-    write_text(svg, LEFT, panel.top - 12.0, "start", "heading", kind.heading)?;
-    let mut shares: Vec<_> = counts.iter().map(|count| Some(rate(*count) / top)).collect();
-    let gaps = gaps(&counts);
-    for gap in &gaps {
-        shares[gap.clone()].fill(None);
-    }
-    write_line(
-        svg,
-        panel,
-        time,
-        &Series { name: kind.heading, colour: kind.colour, shares },
-        true,
-    )?;
-    gaps.iter().try_for_each(|gap| write_gap(svg, time, panel, gap))
+    draw_line(&plot, timeline, &rates, series.colour)?;
+    Ok(plot)
 }
 
 /// The intervals without any answer where there should have been some.
@@ -232,199 +174,70 @@ fn gaps(counts: &[u64]) -> Vec<Range<usize>> {
     gaps
 }
 
-fn write_gap(svg: &mut String, time: &TimeAxis, panel: Panel, gap: &Range<usize>) -> fmt::Result {
-    let (start, end) = time.span(gap);
-    let (width, height) = (end - start, panel.bottom - panel.top);
-    writeln!(
-        svg,
-        "<rect class=\"gap\" x=\"{start:.1}\" y=\"{:.1}\" width=\"{width:.1}\" \
-         height=\"{height:.1}\"/>",
-        panel.top
-    )
-}
-
-/// Labels each gap with its duration. Drawn last, since a leader change's line often overlaps.
-fn write_gap_lengths(
-    svg: &mut String,
-    timeline: &Timeline,
-    time: &TimeAxis,
-    panel: Panel,
-    kind: &Kind,
-) -> fmt::Result {
-    for gap in gaps(&kind.counts(timeline)) {
-        let (start, end) = time.span(&gap);
-        // Near an edge, a centred label would be cut off.
-        let (x, anchor) = match (start + end) / 2.0 {
-            x if x < LEFT + 80.0 => (start + 4.0, "start"),
-            x if x > RIGHT - 80.0 => (end - 4.0, "end"),
-            x => (x, "middle"),
-        };
-        let words = format!("no reply for {} s", short(gap.len() as f64 * time.interval_s));
-        write_text(svg, x, panel.y(0.3), anchor, "lost", &words)?;
-    }
-    Ok(())
-}
-
-/// A dot for every interval in which something failed: too few, mostly, to be seen as a rate.
-fn write_failures(
-    svg: &mut String,
-    timeline: &Timeline,
-    time: &TimeAxis,
-    panel: Panel,
-) -> fmt::Result {
-    let dot = |svg: &mut String, x: f64, y: f64| {
-        writeln!(svg, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{RED}\"/>")
-    };
-    let points = timeline.points().iter().enumerate();
-    let mut failures = points.filter(|(_, point)| point.errors > 0).peekable();
-    if failures.peek().is_some() {
-        dot(svg, RIGHT - 134.0, panel.top - 16.0)?;
-        write_text(svg, RIGHT, panel.top - 12.0, "end", "", "some requests failed")?;
-    }
-    failures.try_for_each(|(index, _)| dot(svg, time.x_of(index), panel.bottom))
-}
-
-fn write_latency(
-    svg: &mut String,
-    timeline: &Timeline,
-    time: &TimeAxis,
-    panel: Panel,
-) -> fmt::Result {
-    let points = timeline.points();
-    let of = |get: fn(&Point) -> u64| points.iter().map(get).filter(|ns| *ns > 0);
-    let lowest = of(|point| point.p50_ns).min().unwrap_or(1_000);
-    let highest = of(|point| point.max_ns).max().unwrap_or(1_000_000);
+/// Draws the decimal logarithms of the latencies, and the failures.
+fn draw_latency(panel: &Area<'_>, timeline: &Timeline) -> Drawn {
+    let all = LATENCIES.iter().flat_map(|series| series.values(timeline)).filter(|ns| *ns > 0);
     // Whole powers of ten, at least one.
-    let low = (lowest as f64).log10().floor();
-    let high = (highest as f64).log10().ceil().max(low + 1.0);
-    let share = |ns: u64| (ns > 0).then(|| ((ns as f64).log10() - low) / (high - low));
-    time.write(svg, panel, true)?;
-    let mut power = low;
-    while power <= high {
-        write_level(svg, panel.y((power - low) / (high - low)), &duration(10_f64.powf(power)))?;
-        power += 1.0;
+    let low = all.clone().min().map_or(3, u64::ilog10);
+    let high = all.max().map_or(5, u64::ilog10) + 1;
+    let (range, powers) = (f64::from(low)..f64::from(high), (low..=high).count());
+    let label = |power| duration(10_f64.powf(power));
+    let plot = draw_frame(panel, timeline, "Latency, logarithmic", range, powers, label)?;
+    let legend = |place: i32| (WIDTH.cast_signed() - MARGIN - 40 * place, LINE_HEIGHT / 2);
+    for (series, place) in LATENCIES.iter().zip([2, 1, 0]) {
+        let logarithm = |ns: u64| (ns > 0).then(|| (ns as f64).log10());
+        let values = Vec::from_iter(series.values(timeline).into_iter().map(logarithm));
+        draw_line(&plot, timeline, &values, series.colour)?;
+        draw_label(panel, series.name, legend(place), HPos::Right, series.colour)?;
     }
-    write_text(svg, LEFT, panel.top - 12.0, "start", "heading", "Latency, logarithmic")?;
-    let series = |name, colour, get: fn(&Point) -> u64| Series {
-        name,
-        colour,
-        shares: points.iter().map(|point| share(get(point))).collect(),
-    };
-    let all = [
-        series("p50", BLUE, |point| point.p50_ns),
-        series("p99", ORANGE, |point| point.p99_ns),
-        series("max", RED, |point| point.max_ns),
-    ];
-    all.iter().try_for_each(|series| write_line(svg, panel, time, series, false))?;
-    write_legend(svg, panel, &all)
-}
-
-/// The line of a panel, and with `is_filled` the area below it.
-fn write_line(
-    svg: &mut String,
-    panel: Panel,
-    time: &TimeAxis,
-    series: &Series<'_>,
-    is_filled: bool,
-) -> fmt::Result {
-    let (colour, bottom) = (series.colour, panel.bottom);
-    let points: Vec<_> = series.shares.iter().enumerate().collect();
-    for piece in points.chunk_by(|(_, one), (_, next)| one.is_some() == next.is_some()) {
-        let points = piece.iter().filter_map(|(index, share)| {
-            Some(format!("{:.1} {:.1}", time.x_of(*index), panel.y((**share)?)))
-        });
-        let points: Vec<String> = points.collect();
-        if points.is_empty() {
-            continue;
-        }
-        let path = points.join("L");
-        if is_filled {
-            let (start, end) = (time.x_of(piece[0].0), time.x_of(piece[piece.len() - 1].0));
-            writeln!(
-                svg,
-                "<path class=\"area\" fill=\"{colour}\" \
-                 d=\"M{start:.1} {bottom:.1}L{path}L{end:.1} {bottom:.1}Z\"/>"
-            )?;
-        }
-        // A single point between two gaps is a dot.
-        let dot = if points.len() == 1 { "h0.1" } else { "" };
-        writeln!(svg, "<path class=\"line\" stroke=\"{colour}\" d=\"M{path}{dot}\"/>")?;
+    // Failures are mostly too few to be seen as a rate.
+    for (index, _) in timeline.points().iter().enumerate().filter(|(_, it)| it.errors > 0) {
+        let at = (seconds(timeline, index as f64 + 0.5), f64::from(low));
+        plot.draw(&Circle::new(at, 3, RED.filled()))?;
+    }
+    if timeline.points().iter().any(|point| point.errors > 0) {
+        draw_label(panel, "\u{25cf} some requests failed", legend(4), HPos::Right, RED)?;
     }
     Ok(())
 }
 
-/// Above the right end of a panel: what its lines are.
-fn write_legend(svg: &mut String, panel: Panel, all: &[Series<'_>]) -> fmt::Result {
-    let mut x = RIGHT - 60.0 * all.len() as f64 + 12.0;
-    let y = panel.top - 12.0;
-    for Series { name, colour, .. } in all {
-        let (end, middle) = (x + 16.0, y - 4.0);
-        writeln!(
-            svg,
-            "<path class=\"line\" stroke=\"{colour}\" \
-             d=\"M{x:.1} {middle:.1}L{end:.1} {middle:.1}\"/>"
-        )?;
-        write_text(svg, x + 22.0, y, "start", "", name)?;
-        x += 60.0;
-    }
-    Ok(())
-}
-
-/// Draws each event as a line across all panels. Labels are staggered so that they stay readable.
-fn write_marks(
-    svg: &mut String,
+/// Draws one value for each interval. `None` interrupts the line.
+fn draw_line(
+    plot: &Plot<'_>,
     timeline: &Timeline,
-    time: &TimeAxis,
-    panels: &[Panel],
-) -> fmt::Result {
-    for (number, mark) in timeline.marks().iter().enumerate() {
-        let x = time.x(mark.at_ns as f64 / 1e9);
-        for panel in panels {
-            writeln!(
-                svg,
-                "<path class=\"mark\" d=\"M{x:.1} {}L{x:.1} {}\"/>",
-                panel.top, panel.bottom
-            )?;
+    values: &[Option<f64>],
+    colour: RGBColor,
+) -> Drawn {
+    let point = |(index, value): (usize, &Option<f64>)| {
+        value.map(|value| (seconds(timeline, index as f64 + 0.5), value))
+    };
+    let points = Vec::from_iter(values.iter().enumerate().map(point));
+    for piece in points.split(Option::is_none) {
+        match Vec::from_iter(piece.iter().flatten().copied()).as_slice() {
+            [] => {}
+            [only] => plot.draw(&Circle::new(*only, 1, colour.filled()))?,
+            path => plot.draw(&PathElement::new(path, colour.stroke_width(2)))?,
         }
-        let (anchor, beside) =
-            if x > (LEFT + RIGHT) / 2.0 { ("end", -5.0) } else { ("start", 5.0) };
-        let y = TOP + 14.0 + 15.0 * (number % 4) as f64;
-        write_text(svg, x + beside, y, anchor, "happened", &mark.words)?;
     }
     Ok(())
 }
 
-fn write_grid(svg: &mut String, from: (f64, f64), to: (f64, f64)) -> fmt::Result {
-    let ((x1, y1), (x2, y2)) = (from, to);
-    writeln!(svg, "<path class=\"grid\" d=\"M{x1:.1} {y1:.1}L{x2:.1} {y2:.1}\"/>")
+/// Writes a note beside a time, on the side that has more space.
+fn draw_note(plot: &Plot<'_>, note: &str, at: f64, row: i32, colour: RGBColor) -> Drawn {
+    let (x, y) = (plot.map_coordinate(&(at, 0.0)).0 - LEFT, 4 + row * LINE_HEIGHT);
+    let is_late = x > (WIDTH.cast_signed() - LEFT) / 2;
+    let (x, side) = if is_late { (x - 5, HPos::Right) } else { (x + 5, HPos::Left) };
+    draw_label(&plot.strip_coord_spec(), note, (x, y), side, colour)
 }
 
-/// A line across a panel, with its value at the left.
-fn write_level(svg: &mut String, y: f64, label: &str) -> fmt::Result {
-    write_grid(svg, (LEFT, y), (RIGHT, y))?;
-    write_text(svg, LEFT - 8.0, y + 4.0, "end", "quiet", label)
+fn draw_label(area: &Area<'_>, text: &str, at: (i32, i32), side: HPos, colour: RGBColor) -> Drawn {
+    let style = FONT.into_font().color(&colour).pos(Pos::new(side, VPos::Top));
+    area.draw_text(&printable(text), &style, at)
 }
 
-fn write_text(
-    svg: &mut String,
-    x: f64,
-    y: f64,
-    anchor: &str,
-    class: &str,
-    text: &str,
-) -> fmt::Result {
-    let text = Escaped(text);
-    writeln!(
-        svg,
-        "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" class=\"{class}\">{text}</text>"
-    )
-}
-
-/// 1, 2 or 5 times a power of ten, and not less than `least`.
-fn round_step(least: f64) -> f64 {
-    let power = 10_f64.powf(least.log10().floor());
-    let factor = [1.0, 2.0, 5.0, 10.0].into_iter().find(|factor| factor * power >= least * 0.9999);
-    factor.unwrap_or(10.0) * power
+/// Replaces control characters, which XML forbids.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// A number in few characters: `250`, `2.5k`, `40k`, `1.2M`.
@@ -444,22 +257,6 @@ fn duration(ns: f64) -> String {
         _ if ns >= 1e6 => format!("{} ms", short(ns / 1e6)),
         _ if ns >= 1e3 => format!("{} \u{b5}s", short(ns / 1e3)),
         _ => format!("{} ns", short(ns)),
-    }
-}
-
-/// XML-escaped text. Control characters, which XML forbids, become spaces.
-struct Escaped<'a>(&'a str);
-
-impl Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|character| match character {
-            '&' => f.write_str("&amp;"),
-            '<' => f.write_str("&lt;"),
-            '>' => f.write_str("&gt;"),
-            '"' => f.write_str("&quot;"),
-            character if character.is_control() => f.write_char(' '),
-            character => f.write_char(character),
-        })
     }
 }
 
@@ -502,7 +299,7 @@ mod tests {
 
     #[test]
     fn the_picture_is_xml_and_shows_everything() {
-        let svg = render(&timeline(), "a < b", "50 connections");
+        let svg = render(&timeline(), "a < b", "50\u{1b}connections");
         check_xml(&svg);
         for words in [
             "a &lt; b",
@@ -514,7 +311,7 @@ mod tests {
             "time (s)",
             "no reply for 0.2 s",
             "some requests failed",
-            ">p99<",
+            "p99",
         ] {
             assert!(svg.contains(words), "no {words} in {svg}");
         }
@@ -539,10 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_are_round_and_numbers_are_short() {
-        for (least, step) in [(0.9, 1.0), (1.0, 1.0), (1.1, 2.0), (230.0, 500.0), (0.03, 0.05)] {
-            assert!((round_step(least) - step).abs() < 1e-9, "{least}");
-        }
+    fn numbers_are_short() {
         for (number, text) in [(0.0, "0"), (0.25, "0.25"), (2500.0, "2.5k"), (1_200_000.0, "1.2M")]
         {
             assert_eq!(short(number), text);

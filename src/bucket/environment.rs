@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
+use encoding_rs_io::DecodeReaderBytes;
 use url::Url;
 
 use crate::error::Error;
@@ -21,7 +22,8 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     let failed =
         |cause: &dyn ToString| Error::other(cause.to_string()).during("read", path.display());
     let bytes = fs::read(path).map_err(|error| failed(&error))?;
-    kvorum_encoding::text(&bytes).ok_or_else(|| failed(&"it is not text; save it as UTF-8"))
+    io::read_to_string(DecodeReaderBytes::new(&bytes[..]))
+        .map_err(|_| failed(&"it is not text; save it as UTF-8"))
 }
 
 /// The selected profile.

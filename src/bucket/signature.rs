@@ -36,7 +36,7 @@ pub(crate) fn sign(
     now: Timestamp,
 ) -> String {
     let (day, time) = (now.strftime("%Y%m%d"), now.strftime("%Y%m%dT%H%M%SZ"));
-    let body = hex(&Sha256::digest(body));
+    let body = hex::encode(Sha256::digest(body));
     headers.push(("host", url.authority().to_owned()));
     headers.push(("x-amz-content-sha256", body.clone()));
     headers.push(("x-amz-date", time.to_string()));
@@ -46,20 +46,18 @@ pub(crate) fn sign(
     let lines = String::from_iter(headers.iter().map(|(name, it)| format!("{name}:{it}\n")));
     let request = [method, url.path(), url.query().unwrap_or_default(), &lines, &names, &body];
     let scope = format!("{day}/{region}/s3/aws4_request");
-    let text =
-        format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex(&Sha256::digest(request.join("\n"))));
+    let text = format!(
+        "{ALGORITHM}\n{time}\n{scope}\n{}",
+        hex::encode(Sha256::digest(request.join("\n")))
+    );
     let secret = format!("AWS4{}", credentials.secret).into_bytes();
-    let signature = hex(&scope.split('/').chain([&*text]).fold(secret, |key, part| {
+    let signature = hex::encode(scope.split('/').chain([&*text]).fold(secret, |key, part| {
         let mac = Hmac::<Sha256>::new_from_slice(&key).expect("a key may have any length");
         mac.chain_update(part).finalize().into_bytes().to_vec()
     }));
     let fields = format!("Credential={}/{scope}, SignedHeaders={names}", credentials.key);
     headers.push(("authorization", format!("{ALGORITHM} {fields}, Signature={signature}")));
     signature
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

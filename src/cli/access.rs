@@ -12,7 +12,6 @@ use std::sync::OnceLock;
 use kvorum_client::{Identity, Login, Options, Tls};
 use kvorum_config::{Config, SecretFile};
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::address::UrlSettings;
 
@@ -33,11 +32,6 @@ pub(super) const USER_DEFAULT: &str = "default";
 
 /// Line ends after a password in a variable are ignored.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
-
-/// The bytes that a terminal sends for these keys.
-const CTRL_C: u8 = 3;
-const CTRL_D: u8 = 4;
-const CTRL_U: u8 = 21;
 
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct AccessFlags {
@@ -288,35 +282,11 @@ fn read_and_warn(path: &Path) -> Result<Password, PasswordError> {
 
 /// Prompts for a password without echo. Uses `/dev/tty`, because standard input may be a file.
 pub(super) fn ask_for_password(user: &str) -> Result<String, PasswordError> {
-    let terminal = File::options().read(true).write(true).open("/dev/tty");
-    let mut terminal = terminal.map_err(|_| PasswordError::NoTerminal(user.to_owned()))?;
-    let before = tcgetattr(&terminal).map_err(|error| PasswordError::Prompt(error.into()))?;
-    let mut quiet = before.clone();
-    // Read Ctrl-C as a key, so that the terminal is restored when the user cancels.
-    quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-    let typed = tcsetattr(&terminal, OptionalActions::Flush, &quiet)
-        .map_err(io::Error::from)
-        .and_then(|()| write!(terminal, "Password for {user}: "))
-        .and_then(|()| read_line(&mut terminal));
-    let _ = tcsetattr(&terminal, OptionalActions::Now, &before);
-    let _ = writeln!(terminal);
-    typed.map_err(PasswordError::Prompt)
-}
-
-/// Reads one line, with minimal line editing.
-fn read_line(keys: &mut impl io::Read) -> io::Result<String> {
-    let mut typed = Vec::new();
-    loop {
-        let mut key = [0];
-        match (keys.read(&mut key)?, key[0]) {
-            (0, _) | (_, CTRL_C | CTRL_D) => return Err(io::ErrorKind::Interrupted.into()),
-            (_, b'\n' | b'\r') => break,
-            (_, 8 | 127) => _ = typed.pop(),
-            (_, CTRL_U) => typed.clear(),
-            (_, key) => typed.push(key),
-        }
-    }
-    String::from_utf8(typed).map_err(|_| io::ErrorKind::InvalidData.into())
+    let typed = rpassword::prompt_password(format!("Password for {user}: "));
+    typed.map_err(|error| match error.kind() {
+        io::ErrorKind::Interrupted | io::ErrorKind::UnexpectedEof => PasswordError::Prompt(error),
+        _ => PasswordError::NoTerminal(user.to_owned()),
+    })
 }
 
 #[cfg(test)]
@@ -348,15 +318,6 @@ mod tests {
         assert_eq!(tls(&["--tls=", "--tls-ca-cert-file="]), None);
         let both = tls(&["--tls-cert-file", "both.pem"]).and_then(|tls| tls.identity).unwrap();
         assert_eq!((both.certificate, both.key), ("both.pem".into(), "both.pem".into()));
-    }
-
-    #[test]
-    fn a_password_is_typed_like_a_line() {
-        let type_in = |mut keys: &[u8]| read_line(&mut keys).ok();
-        assert_eq!(type_in(b"sesami\x7fe\n").as_deref(), Some("sesame"));
-        assert_eq!(type_in(b"wrong\x15right\r").as_deref(), Some("right"));
-        assert_eq!(type_in(b"never mind\x03"), None);
-        assert_eq!(type_in(b"no end"), None);
     }
 
     #[test]

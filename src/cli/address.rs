@@ -4,6 +4,7 @@
 
 use kvorum_config::LISTEN_DEFAULT;
 use kvorum_protocol::limits::DATABASES;
+use percent_encoding::percent_decode_str;
 
 const SCHEMES: [(&str, bool); 2] = [("redis://", false), ("rediss://", true)];
 
@@ -106,15 +107,11 @@ pub(super) fn parse_database(number: &str) -> Result<u8, &'static str> {
 
 fn percent_decode(text: &str) -> Result<String, &'static str> {
     const INVALID: &str = "invalid percent-encoding in the user or password; write % as %25";
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let is_hex = |(hex, _): &(&str, &str)| hex.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let (hex, rest) = part.split_at_checked(2).filter(is_hex).ok_or(INVALID)?;
-        bytes.push(u8::from_str_radix(hex, 16).expect("two hexadecimal digits"));
-        bytes.extend_from_slice(rest.as_bytes());
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(INVALID);
     }
-    String::from_utf8(bytes).map_err(|_| INVALID)
+    percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| INVALID)
 }
 
 /// Completes an address to `HOST:PORT`, unless it is a path.

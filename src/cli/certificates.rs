@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use kvorum_formats::utf8;
 use kvorum_tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 
 use crate::Error;
@@ -170,8 +171,8 @@ fn authority(
         return Ok(authority);
     }
     let read = |path: &Path| {
-        fs::read(path)
-            .and_then(|bytes| io::read_to_string(kvorum_encoding::utf8(&bytes[..])?))
+        fs::File::open(path)
+            .and_then(|file| io::read_to_string(utf8(file)))
             .map_err(|source| CertificatesError::File { path: path.to_owned(), source })
     };
     CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?)

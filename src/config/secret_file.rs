@@ -6,6 +6,8 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
+use kvorum_formats::utf8;
+
 /// A larger file is probably the wrong one.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -37,15 +39,15 @@ impl SecretFile {
     /// UTF-16, or carriage returns between lines.
     #[must_use]
     pub fn has_hidden_bytes(&self) -> bool {
-        kvorum_encoding::text(&self.0)
-            .is_some_and(|text| text.trim_ascii().replace('\r', "").as_bytes() != self.bytes())
+        io::read_to_string(utf8(&self.0[..]))
+            .is_ok_and(|text| text.trim_ascii().replace('\r', "").as_bytes() != self.bytes())
     }
 
     /// Returns the lines that are not blank, without surrounding whitespace; `None` for a binary
     /// file.
     #[must_use]
     pub fn lines(&self) -> Option<Vec<String>> {
-        let text = kvorum_encoding::text(&self.0)?;
+        let text = io::read_to_string(utf8(&self.0[..])).ok()?;
         let lines = text.split(['\r', '\n']).map(str::trim_ascii).filter(|line| !line.is_empty());
         Some(lines.map(str::to_owned).collect())
     }

@@ -371,7 +371,7 @@ fn an_error_does_not_show_a_password() {
 }
 
 #[test]
-fn a_file_is_text_in_utf_8() {
+fn a_file_is_utf_8_or_has_a_byte_order_mark() {
     let read = |bytes: &[u8]| {
         let file = file("");
         std::fs::write(file.path(), bytes).unwrap();
@@ -382,7 +382,8 @@ fn a_file_is_text_in_utf_8() {
     assert_eq!((marked.id, marked.fsync), (NodeId(3), Fsync::Always));
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let marked_16 = [&b"\xff\xfe"[..], &utf_16[..]].concat();
-    for bytes in [&marked_16[..], &utf_16[..], &b"data = 'k\xfche'"[..]] {
+    assert_eq!(read(&marked_16).unwrap().id, NodeId(3));
+    for bytes in [&utf_16[..], &b"data = 'k\xfche'"[..]] {
         let line = read(bytes).unwrap_err().to_string();
         assert!(line.ends_with(": the file is not valid UTF-8; save it as UTF-8"), "{line}");
     }

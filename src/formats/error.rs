@@ -21,20 +21,6 @@ impl fmt::Display for Name<'_> {
     }
 }
 
-/// Displays an amount of memory.
-pub struct Bytes(pub u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (unit, shift) = match self.0 >> 20 {
-            0 => ("KiB", 10),
-            1..1024 => ("MiB", 20),
-            _ => ("GiB", 30),
-        };
-        write!(f, "{:.1} {unit}", self.0 as f64 / f64::from(1 << shift))
-    }
-}
-
 /// A place in the input that cannot be imported.
 #[derive(Debug)]
 pub struct FileError {

@@ -15,6 +15,7 @@
 //! | `writer` | writes an RDB file |
 //! | `bolt` | the pages of an etcd snapshot, which `source` also recognizes |
 //! | `json` | the pairs of a JSON import |
+//! | `text` | byte order marks and UTF-16, also for settings and passwords |
 //!
 //! The readers never panic on their input. Those of Redis's files read forwards only, and hold one
 //! string or one command at a time, and the consumer groups of one stream.
@@ -29,15 +30,18 @@ mod rdb;
 mod replay;
 mod source;
 mod tail;
+mod text;
 mod value;
 mod writer;
 
 pub use aof::{AofReader, Command};
-pub use error::{Bytes, FileError, Name, Problem};
+pub use bytesize::ByteSize as Bytes;
+pub use error::{FileError, Name, Problem};
 pub use input::Input;
 pub use rdb::{Key, RdbReader, Record, SEARCH_INDEXES, is_rdb_start};
 pub use replay::{Replay, Write};
 pub use source::{Files, ImportError, Opened, START_BYTES, shown};
 pub use tail::{Cut, Seen, Watched};
+pub use text::utf8;
 pub use value::{Large, Measured, Size, Small, Value};
 pub use writer::RdbWriter;

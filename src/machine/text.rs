@@ -1,5 +1,6 @@
 //! Formats sizes, slots and untrusted text for messages.
 
+use bytesize::ByteSize;
 use kvorum_protocol::shards::SlotSet;
 use kvorum_server::{Tone, say_event};
 
@@ -8,11 +9,7 @@ const RANGES_SHOWN: usize = 4;
 
 /// Formats a size with a binary unit.
 pub fn size(bytes: u64) -> String {
-    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    match units.into_iter().find(|(_, shift)| bytes >> shift > 0) {
-        Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
-        None => format!("{bytes} B"),
-    }
+    ByteSize(bytes).to_string()
 }
 
 /// Formats the first ranges of a set of slots.

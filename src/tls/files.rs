@@ -6,6 +6,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use encoding_rs_io::DecodeReaderBytes;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -105,12 +106,14 @@ impl std::error::Error for FileError {}
 fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     let mut text = Vec::new();
     let file = File::open(path).map_err(Fault::Read)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text).map_err(Fault::Read)?;
+    DecodeReaderBytes::new(file)
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut text)
+        .map_err(Fault::Read)?;
     match text.len() as u64 {
         0 => Err(Fault::Empty),
         FILE_BYTES_MAX.. => Err(Fault::Long),
-        // The text around the PEM sections may have any encoding.
-        _ => Ok(kvorum_encoding::text(&text).map_or(text, String::into_bytes)),
+        _ => Ok(text),
     }
 }
 

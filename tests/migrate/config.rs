@@ -230,6 +230,8 @@ fn the_syntax_is_that_of_redis() {
     for text in [text, &windows, &text.replace('\n', "\r")] {
         assert_eq!(Files::new(text).convert().toml, expected);
     }
+    let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(Files::new(utf16).convert().toml, expected);
     for (text, error) in [
         (&b"\n\nrequirepass \"hunter2"[..], "redis.conf:3: unbalanced quotes"),
         (b"requirepass hunter2 two", "requirepass: expected one argument"),
@@ -245,7 +247,7 @@ fn the_syntax_is_that_of_redis() {
         (b"user a (+get", "lacks its `)`"),
         (b"user a\naclfile users.acl", "together with `user`"),
         (b"aclfile users.acl", "redis.conf:1: aclfile: cannot read users.acl"),
-        (b"\xff\xfep\0o\0r\0t\0", "save the configuration as UTF-8"),
+        (b"p\0o\0r\0t\0", "save the configuration as UTF-8"),
     ] {
         Files::new(text).assert_refused(error);
     }

@@ -229,7 +229,7 @@ impl Record {
             cluster: it.cluster.max(1),
             ..Group::default()
         });
-        let secret = Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect();
+        let secret = hex::encode(Sha256::digest(secret));
         let Schedule { last_group, last_move, .. } = schedule;
         Record {
             map: Map {

@@ -20,6 +20,7 @@ use std::io::{self, BufRead, IsTerminal as _, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_client::{Reply, Value};
+use kvorum_formats::utf8;
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
 use kvorum_protocol::{Limits, Read, Request, Response};
 use rustix::fs::{FileType, fstat};
@@ -163,7 +164,7 @@ impl Prompt {
         // Detecting the encoding would delay a short first line that is typed.
         let mut input: Box<dyn BufRead> = match stdin.is_terminal() {
             true => Box::new(stdin),
-            false => kvorum_encoding::utf8(stdin).map_err(ClientError::Input)?,
+            false => Box::new(utf8(stdin)),
         };
         let mut raw = Vec::new();
         for number in 1.. {

@@ -35,7 +35,6 @@ use signal_hook::consts::{
 use signal_hook::iterator::Signals;
 
 use crate::client::time;
-use processes::Process;
 
 pub(super) use message::{Order, Report};
 pub(super) use supervise::{SuperviseFlags, run};
@@ -72,7 +71,8 @@ impl Supervisor {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("kvorum").arg("supervise");
         command.arg(format!("--grace={}ms", flag.grace.as_millis()));
-        command.arg(format!("--owner-group={}", Process::this()?.group));
+        let group = processes::this().map_err(io::Error::other)?.pgrp;
+        command.arg(format!("--owner-group={group}"));
         prepare(&mut command);
         let process = command.stdin(OwnedFd::from(theirs)).process_group(0).spawn()?;
         Ok(Arc::new(Supervisor { socket, sending: Mutex::new(()), process: Mutex::new(process) }))

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{ArgAction, Args as _};
+use kvorum_formats::utf8;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
@@ -138,7 +139,7 @@ impl RawConfig {
             let bytes = std::fs::read(&path)
                 .map_err(|error| ConfigError::ReadFile { path: path.clone(), error })?;
             let text = text_of(&bytes).ok_or_else(|| ConfigError::Encoding { path: path.clone() });
-            from_file.add_file(&path, text?)?;
+            from_file.add_file(&path, &text?)?;
         }
         overrides::check(&raw, &from_file, &defaults)?;
         for (key, given) in from_file.given.into_iter().chain(defaults.given) {
@@ -245,11 +246,9 @@ impl RawConfig {
     }
 }
 
-/// Decodes a file as UTF-8 and strips any byte order mark. Also rejects NUL bytes, because UTF-16
-/// text can otherwise pass as UTF-8.
-fn text_of(bytes: &[u8]) -> Option<&str> {
-    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))?;
-    Some(text.strip_prefix('\u{feff}').unwrap_or(text))
+/// Decodes a file. Rejects NUL bytes, because UTF-16 without a byte order mark can pass as UTF-8.
+fn text_of(bytes: &[u8]) -> Option<String> {
+    std::io::read_to_string(utf8(bytes)).ok().filter(|text| !text.contains('\0'))
 }
 
 /// The value in a line such as `listen = 127.0.0.1:6379`, which TOML takes in quotes only.

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use kvorum_formats::utf8;
 use kvorum_protocol::resp::{Args, split_inline};
 use kvorum_protocol::size;
 
@@ -195,11 +196,10 @@ impl Directives {
         by: Option<&Directive>,
         split: impl Fn(&[u8]) -> Option<Vec<Vec<u8>>>,
     ) -> Result<Vec<Directive>, ConvertError> {
-        let bytes = self.contents(path).map_err(|problem| {
+        let text = self.contents(path).map_err(|problem| {
             let problem = format!("cannot read {}: {problem}", shown(path));
             by.map_or_else(|| ConvertError(problem.clone()), |by| by.error(&problem))
         })?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
         let (file, mut directives) = (Rc::<Path>::from(path), Vec::new());
         for (line, text) in (1..).zip(text.split(|byte| *byte == line_end)) {
@@ -223,7 +223,8 @@ impl Directives {
     fn contents(&mut self, path: &Path) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
         let left = BYTES_MAX - self.bytes;
-        let read = File::open(path).and_then(|file| file.take(left + 1).read_to_end(&mut bytes));
+        let read =
+            File::open(path).and_then(|file| utf8(file).take(left + 1).read_to_end(&mut bytes));
         self.bytes += read.map_err(|error| error.to_string())? as u64;
         self.files += 1;
         if bytes.contains(&0) {

@@ -318,8 +318,7 @@ fn unknown_rule(user: &str, rule: &[u8]) -> String {
 
 /// Returns the rule that adds (`#`) or removes (`!`) a password by its SHA-256, as Redis stores it.
 fn hashed(sign: u8, password: &[u8]) -> Vec<u8> {
-    let digits = Sha256::digest(password).into_iter().map(|byte| format!("{byte:02x}"));
-    std::iter::once(sign).chain(digits.flat_map(String::into_bytes)).collect()
+    [&[sign], hex::encode(Sha256::digest(password)).as_bytes()].concat()
 }
 
 /// Quotes a word for `redis-cli`, if it needs quotes.

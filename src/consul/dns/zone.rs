@@ -127,7 +127,7 @@ impl Zone {
         }
         let node = encode_name(&format!("{}.node.{datacenter}.consul", service.node));
         data.extend(node.filter(|_| service.address.is_empty()).or_else(|| {
-            let hex: String = address.data.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = hex::encode(&address.data);
             encode_name(&format!("{hex}.addr.{datacenter}.consul"))
         })?);
         Some(Record { kind: SRV, data, additional: Some(Box::new(address)) })

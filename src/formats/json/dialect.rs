@@ -11,8 +11,9 @@ use base64::prelude::BASE64_STANDARD;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
-use super::{Part, utf8};
+use super::Part;
 use crate::input::{BUFFER_BYTES_MAX, Input};
+use crate::utf8;
 
 /// The fields that only kvorum has, apart from those of collections.
 const OWN_FIELDS: &str =
@@ -56,7 +57,7 @@ pub fn consul_value(text: &str) -> Option<Vec<u8>> {
 /// anywhere, so errors are left to the reader.
 fn examine(start: &[u8]) -> (Dialect, bool) {
     let (mut text, mut sample) = (Vec::new(), Sample(Vec::new()));
-    let _ = utf8(start).and_then(|mut start| start.read_to_end(&mut text));
+    let _ = utf8(start).read_to_end(&mut text);
     let mut json = serde_json::Deserializer::from_slice(&text);
     while json.deserialize_any(&mut sample).is_ok() {}
     let Sample(mut objects) = sample;

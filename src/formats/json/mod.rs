@@ -7,6 +7,5 @@ mod part;
 
 pub use dialect::{Dialect, consul_value};
 pub use documents::{Stop, read_documents};
-pub use kvorum_encoding::utf8;
 pub use pair::{Content, Expiry, Object, PAIR_BYTES_MAX, Pair, parse_object};
 pub use part::{DeferredMetadata, EntryIds, Part};

@@ -17,8 +17,9 @@ use kvorum_client::{
 };
 use kvorum_formats::json::{
     Content, DeferredMetadata, Expiry, Object, PAIR_BYTES_MAX, Pair, Stop, parse_object,
-    read_documents, utf8,
+    read_documents,
 };
+use kvorum_formats::utf8;
 use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX};
 use kvorum_protocol::shards::parse_moved;
@@ -278,7 +279,7 @@ impl<'a> Import<'a> {
     }
 
     fn run_lines(&mut self, input: &mut dyn BufRead) -> Result<(), ImportError> {
-        let mut input = utf8(input).map_err(|error| self.unreadable(None, error))?;
+        let mut input = utf8(input);
         let (first_line, first) =
             skip_space(&mut input).map_err(|error| self.unreadable(None, error))?;
         self.rest.is_blank = first.is_none();

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use kvorum_client::{CallOptions, Client};
 use kvorum_commands::consul::{Operation, Verb};
 use kvorum_core::state::consul::{Failure, TxnResult};
+use kvorum_formats::utf8;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::Limits;
 use serde::{Deserialize, Deserializer};
@@ -18,7 +19,7 @@ use crate::Notify;
 use crate::ports::{FLAGS_BYTES, Options};
 use crate::redis::Error;
 use crate::target::key_memory;
-use kvorum_formats::json::{consul_value, utf8};
+use kvorum_formats::json::consul_value;
 use kvorum_formats::{Input, Name};
 
 /// The most operations in a transaction of Consul.
@@ -81,7 +82,7 @@ impl<'a> Keys<'a> {
             ))
         };
         let mut number = 1;
-        let mut input = utf8(input).map_err(|error| invalid(number, &error))?;
+        let mut input = utf8(input);
         // The exports of several prefixes may follow each other, and jq prints single objects.
         while let Some(first) = stream::peek(&mut input).map_err(|error| invalid(number, &error))? {
             let pairs: &mut dyn Iterator<Item = std::io::Result<Pair>> = match first {

@@ -1,6 +1,7 @@
 //! The status page's warnings and their remedies: the node's conditions, and the early signs of
 //! further problems. The alerts in `docs/prometheus-alerts.yml` cover the same.
 
+use bytesize::ByteSize;
 use kvorum_core::Formation;
 use kvorum_core::conditions::Condition;
 use kvorum_core::limits::{Gauge, Resource};
@@ -60,7 +61,7 @@ pub fn warnings(view: &View) -> Vec<Warning> {
         && free < all / 100 * DISK_FREE_PERCENT_MIN
     {
         warn(
-            format!("The data disk has only {} free", size(free)),
+            format!("The data disk has only {} free", ByteSize(free)),
             "Free some space, or move the data directory to a larger disk. When the disk is \
              nearly full, writes are rejected and reads continue.",
         );
@@ -120,7 +121,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         && used.saturating_sub(report.cache_bytes) > max / 100 * USAGE_PERCENT_MAX
     {
         warn(
-            format!("Memory use is near the --memory-max limit of {}", size(max)),
+            format!("Memory use is near the --memory-max limit of {}", ByteSize(max)),
             "Delete keys, drop search indexes, set TTLs, or raise --memory-max on all nodes. For a \
              cache, enable --evict. At the limit, writes are rejected.",
         );
@@ -129,7 +130,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         if let Some(max) = it.limit.bytes_max.filter(|max| it.bytes > max / 100 * USAGE_PERCENT_MAX)
         {
             warn(
-                format!("Database {} is near its limit of {}", it.number, size(max)),
+                format!("Database {} is near its limit of {}", it.number, ByteSize(max)),
                 "Delete keys, or raise --database-limits. At the limit, its writes are rejected.",
             );
         }
@@ -146,7 +147,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
             > USAGE_PERCENT_MAX
     {
         warn(
-            format!("The data is near the {} for which the disks have space", size(disk.max)),
+            format!("The data is near the {} for which the disks have space", ByteSize(disk.max)),
             "Delete keys, or enlarge the disks. For a cache, enable --evict. At the limit, writes \
              are rejected.",
         );
@@ -172,7 +173,7 @@ fn warn_about_tiering(tiering: &TieringStats, warn: &mut impl FnMut(String, &str
     let floor = tiering.tier.floor_bytes as u64;
     if floor > tiering.tier.resident_max as u64 / 100 * USAGE_PERCENT_MAX {
         warn(
-            format!("--resident-max is nearly full: {} cannot move to the disk", size(floor)),
+            format!("--resident-max is nearly full: {} cannot move to the disk", ByteSize(floor)),
             "Keys, small values, large collections and search indexes stay in memory. Delete some, \
              or raise --resident-max. At the limit, writes are rejected.",
         );
@@ -215,11 +216,4 @@ fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str
 
 fn capitalized(text: &str) -> String {
     text[..1].to_uppercase() + &text[1..]
-}
-
-/// Formats a size with a binary unit.
-fn size(bytes: u64) -> String {
-    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    let unit = units.iter().find(|(_, shift)| bytes >> shift > 0);
-    unit.map_or(format!("{bytes} bytes"), |(name, shift)| format!("{} {name}", bytes >> shift))
 }

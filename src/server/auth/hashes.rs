@@ -12,7 +12,6 @@ use kvorum_storage::{OnDemand, ThreadOptions};
 use mio::Waker;
 use sha2::{Digest as _, Sha256};
 
-use super::hexadecimal;
 use super::logins::Ticket;
 use crate::threads;
 
@@ -188,7 +187,7 @@ pub fn check_modifier(modifier: &[u8]) -> Result<(), &'static str> {
 
 /// Returns the SHA-256 in hexadecimal, the form in which Redis stores passwords.
 pub fn sha256(password: &[u8]) -> String {
-    hexadecimal(&Sha256::digest(password).into())
+    hex::encode(Sha256::digest(password))
 }
 
 #[cfg(test)]

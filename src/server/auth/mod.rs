@@ -77,7 +77,7 @@ impl Account {
     /// Identifies the user with its present rules and passwords.
     fn delegation(&self) -> String {
         let digest = self.stored_rules.unwrap_or_else(|| digest_of(&self.user));
-        format!("{DELEGATION}{} {}", hexadecimal(&digest), self.name)
+        format!("{DELEGATION}{} {}", hex::encode(digest), self.name)
     }
 }
 
@@ -590,11 +590,7 @@ fn strictest<'a>(applied: &'a User, others: &'a [User]) -> Option<&'a User> {
 
 /// Derives a password for one purpose from a secret.
 pub fn derived_password(secret: &[u8], purpose: &str) -> String {
-    hexadecimal(&keyed_hash(secret, [purpose.as_bytes()].into_iter()))
-}
-
-fn hexadecimal(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(keyed_hash(secret, [purpose.as_bytes()].into_iter()))
 }
 
 fn keyed_hash<'a>(key: &[u8], words: impl Iterator<Item = &'a [u8]>) -> Digest {

@@ -100,7 +100,7 @@ impl ServerContext {
     ) -> ServerContext {
         let run_id: [u8; 20] = rand::random();
         ServerContext {
-            run_id: run_id.iter().map(|byte| format!("{byte:02x}")).collect(),
+            run_id: hex::encode(run_id),
             advertises_local_address: kvorum_config::is_wildcard(&address),
             shards: Shards::new(&address),
             address,

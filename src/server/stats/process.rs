@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
+use procfs::FromRead as _;
+use procfs::process::{Stat, StatM};
 use rustix::process::{Resource, getrlimit};
 
 /// Resource usage of this process.
@@ -19,8 +21,8 @@ pub struct ProcessUse {
 impl ProcessUse {
     /// Reads the current usage from two files in `/proc`.
     pub fn read() -> ProcessUse {
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        let (cpu_user_us, cpu_system_us) = cpu_micros(&stat).unwrap_or_default();
+        let stat = Stat::from_file("/proc/self/stat");
+        let (cpu_user_us, cpu_system_us) = stat.as_ref().map(cpu_micros).unwrap_or_default();
         let resident_bytes = resident_bytes().unwrap_or_default();
         ProcessUse { resident_bytes, cpu_user_us, cpu_system_us }
     }
@@ -40,10 +42,9 @@ pub fn resident_bytes() -> Option<u64> {
 
 /// Returns the resident and the file-backed bytes; see proc_pid_statm(5).
 pub fn resident_and_shared_bytes() -> Option<(usize, usize)> {
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let bytes =
-        |at| Some(statm.split(' ').nth(at)?.parse::<usize>().ok()? * rustix::param::page_size());
-    bytes(1).zip(bytes(2))
+    let statm = StatM::from_file("/proc/self/statm").ok()?;
+    let bytes = |pages| usize::try_from(pages * procfs::page_size()).ok();
+    bytes(statm.resident).zip(bytes(statm.shared))
 }
 
 /// Lets another thread check whether a thread makes progress.
@@ -65,22 +66,16 @@ impl ThreadProbe {
     pub fn is_running(&mut self) -> bool {
         let mut buffer = [0; 1024];
         let read = self.stat.as_ref().and_then(|file| file.read_at(&mut buffer, 0).ok());
-        let stat = String::from_utf8_lossy(&buffer[..read.unwrap_or(0)]);
-        let Some(cpu_micros) = cpu_micros(&stat) else { return true };
-        std::mem::replace(&mut self.cpu_micros, cpu_micros) != cpu_micros || stat.contains(") R ")
+        let Ok(stat) = Stat::from_read(&buffer[..read.unwrap_or(0)]) else { return true };
+        let now = cpu_micros(&stat);
+        std::mem::replace(&mut self.cpu_micros, now) != now || stat.state == 'R'
     }
 }
 
-/// Returns the user and system time in a stat file; see proc_pid_stat(5), fields 14 and 15.
-fn cpu_micros(stat: &str) -> Option<(u64, u64)> {
-    // The process name may contain any character, but ends at the last parenthesis.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut fields = fields.split(' ').skip(11);
-    let mut micros = || {
-        let ticks: u64 = fields.next()?.parse().ok()?;
-        Some(ticks * 1_000_000 / rustix::param::clock_ticks_per_second())
-    };
-    Some((micros()?, micros()?))
+/// Returns the user and the system time.
+fn cpu_micros(stat: &Stat) -> (u64, u64) {
+    let micros = |ticks| ticks * 1_000_000 / procfs::ticks_per_second();
+    (micros(stat.utime), micros(stat.stime))
 }
 
 #[cfg(test)]

@@ -517,7 +517,6 @@ mod slow {
             forms.push((value(0), form(0).into_bytes()));
             forms.push((value(1), format!("\u{feff}{}", form(1)).into_bytes()));
             forms.push((value(2), utf16(&format!("\u{feff}{}", form(2)))));
-            forms.push((value(3), utf16(&form(3))));
         }
         for (value, form) in forms {
             fs::write(&file, form).unwrap();
@@ -541,10 +540,8 @@ mod slow {
             ),
             (format!("[{good},\n{good},\n{{}}]").into(), "; 2 pairs are stored"),
             (format!("[{good}").into(), "EOF"),
-            (
-                [utf16(&format!("\u{feff}{good}\n")), vec![0]].concat(),
-                "ends within a character; 1 pairs",
-            ),
+            ([utf16(&format!("\u{feff}{good}\n")), vec![0]].concat(), "; 1 pairs"),
+            (utf16(good), "people.json:1: "),
         ] {
             fs::write(&file, form).unwrap();
             refuses(&import, 1, expected);

@@ -1,21 +1,17 @@
 //! Queries the endpoints of a machine's members.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use kvorum_http::{Framing, ResponseHead};
+use ureq::Agent;
 
 use super::MachineStatus;
 use crate::admin::query::CACHE_TTL;
 
 /// A member whose reactor is stuck responds after 0.6 s, and a Kubernetes probe waits for 1 s.
 const RESPONSE_MAX: Duration = Duration::from_millis(850);
-
-/// The timeouts for connecting, and for reading after the deadline. Neither waits for the member.
-const CONNECT_MAX: Duration = Duration::from_millis(50);
-const LATE_READ_MAX: Duration = Duration::from_millis(5);
 
 /// The result of a query.
 #[derive(Clone)]
@@ -58,10 +54,13 @@ impl Cache {
         let stale = keys.values().flatten().copied();
         let stale =
             stale.filter(|key| self.0.get(key).is_none_or(|it| it.0 + CACHE_TTL < arrived_at));
-        let sent = Vec::from_iter(stale.map(|key| (key, send(key.0, key.1))));
-        let received = Vec::from_iter(sent.into_iter().map(|(key, socket)| {
-            (key, socket.and_then(|socket| receive(socket, start + RESPONSE_MAX)))
-        }));
+        let spawn = |(address, path)| thread::Builder::new().spawn(move || get(address, path));
+        let running = Vec::from_iter(stale.map(|key| (key, spawn(key))));
+        let received = Vec::from_iter(
+            running
+                .into_iter()
+                .map(|(key, query)| (key, query.ok().and_then(|it| it.join().ok()?))),
+        );
         for (key, reply) in received {
             let since =
                 if let Some((_, Reply::Silent(at))) = self.0.get(&key) { *at } else { start };
@@ -72,20 +71,13 @@ impl Cache {
     }
 }
 
-fn send(address: SocketAddr, path: &str) -> Option<TcpStream> {
-    let mut socket = TcpStream::connect_timeout(&address, CONNECT_MAX).ok()?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).ok().map(|()| socket)
-}
-
-/// Reads a response. After the deadline, it still reads one that has arrived.
-fn receive(mut socket: TcpStream, deadline: Instant) -> Option<Reply> {
-    let timeout = deadline.saturating_duration_since(Instant::now()).max(LATE_READ_MAX);
-    socket.set_read_timeout(Some(timeout)).ok()?;
-    let mut response = Vec::new();
-    socket.read_to_end(&mut response).ok()?;
-    let (head, body) = ResponseHead::parse(&response).ok()??;
-    let is_complete = matches!(head.framing("GET"), Framing::Length(it) if it == body.len());
-    let reply = if head.status == 200 { Reply::Ok } else { Reply::Failed };
-    is_complete.then(|| reply(String::from_utf8_lossy(body).into_owned()))
+fn get(address: SocketAddr, path: &str) -> Option<Reply> {
+    let config = Agent::config_builder()
+        .proxy(None)
+        .http_status_as_error(false)
+        .timeout_connect(Some(RESPONSE_MAX))
+        .timeout_per_read(Some(RESPONSE_MAX));
+    let response = config.build().new_agent().get(format!("http://{address}{path}")).call().ok()?;
+    let reply = if response.status() == 200 { Reply::Ok } else { Reply::Failed };
+    io::read_to_string(response.into_body().into_reader()).ok().map(reply)
 }
