@@ -435,14 +435,11 @@ fn ask_in_text(stream: &mut Waiting, asked: &[u8]) -> io::Result<String> {
 /// Authenticates if needed, and sends a PING to complete the TLS handshake.
 fn greet_in_resp(stream: &mut Waiting, home: &Home) -> io::Result<()> {
     if let Some(login) = home.login() {
-        let is_rejection = |error: &io::Error| error.to_string().starts_with("-WRONGPASS");
-        login.try_passwords(is_rejection, |password| {
-            let mut words = b"*3\r\n".to_vec();
-            for word in ["AUTH", login.user(), password] {
-                words.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-            }
-            expect_ok(&ask_for_line(stream, &words)?, "+OK")
-        })?;
+        let mut words = b"*3\r\n".to_vec();
+        for word in ["AUTH", login.user(), login.password()] {
+            words.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        }
+        expect_ok(&ask_for_line(stream, &words)?, "+OK")?;
     }
     expect_ok(&ask_for_line(stream, b"PING\r\n")?, "+PONG")
 }

@@ -70,7 +70,7 @@ pub(super) struct AccessFlags {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
 
-    /// File with the password in its first line [env: KVORUM_CLIENT_PASSWORD_FILE]
+    /// File with the password, and optional # comments after it [env: KVORUM_CLIENT_PASSWORD_FILE]
     ///
     /// Without this flag, the password comes from the first of: the URL, KVORUM_PASSWORD (the
     /// password itself), KVORUM_CLIENT_PASSWORD_FILE and KVORUM_PASSWORD_FILE. The last one also
@@ -161,14 +161,14 @@ impl AccessFlags {
         let user = flag.or(url_user).or(from_variable.map(|it| it.to_string_lossy().into_owned()));
         let user = user.as_deref();
         let password = match (&self.password_file, url_password) {
-            (Some(file), _) => Some(Password::read(file)?),
-            (None, Some(password)) => Some(password.into()),
+            (Some(file), _) => Some(read_password(file)?),
+            (None, Some(password)) => Some(password),
             (None, None) => match password_from_environment()? {
                 Some(password) => Some(password),
-                None => user.map(ask_for_password).transpose()?.map(Password::from),
+                None => user.map(ask_for_password).transpose()?,
             },
         };
-        let login = password.map(|it| it.login(user.unwrap_or(USER_DEFAULT)));
+        let login = password.map(|password| Login::new(user.unwrap_or(USER_DEFAULT), password));
         Ok(self.login.get_or_init(|| login).clone())
     }
 
@@ -207,18 +207,18 @@ pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> 
     });
     let login = match &config.password_file {
         _ if has_own => AccessFlags::default().login()?,
-        Some(file) => Some(Password::read(file)?.login(USER_DEFAULT)),
+        Some(file) => Some(Login::new(USER_DEFAULT, read_password(file)?)),
         None => None,
     };
     Ok(Options { tls, login, ..Options::default() })
 }
 
-fn password_from_environment() -> Result<Option<Password>, PasswordError> {
+fn password_from_environment() -> Result<Option<String>, PasswordError> {
     if let Some(password) = variable(PASSWORD) {
-        return Ok(Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned().into()));
+        return Ok(Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned()));
     }
     let file = variable(CLIENT_PASSWORD_FILE).or_else(|| variable(PASSWORD_FILE));
-    file.map(|file| Password::read(Path::new(&file))).transpose()
+    file.map(|file| read_password(Path::new(&file))).transpose()
 }
 
 fn variable(name: &str) -> Option<OsString> {
@@ -230,58 +230,22 @@ fn given(word: Option<&OsStr>) -> Option<&OsStr> {
     word.filter(|word| !word.is_empty())
 }
 
-/// A password, and the [other forms](SecretFile::fallback_passwords) that its file allows.
-struct Password {
-    text: String,
-    fallbacks: Vec<String>,
-    /// The number of lines in its file, without the comments after the first.
-    lines: usize,
-}
-
-impl From<String> for Password {
-    fn from(text: String) -> Password {
-        Password { text, fallbacks: Vec::new(), lines: 1 }
-    }
-}
-
-impl Password {
-    fn read(path: &Path) -> Result<Password, PasswordError> {
-        let file = File::open(path).and_then(SecretFile::read);
-        let file = file.map_err(|error| PasswordError::File(path.to_owned(), error))?;
-        let lines = file.lines().ok_or_else(|| PasswordError::Binary(path.to_owned()))?;
-        let text = lines.first().cloned().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
-        if text.len() > PASSWORD_BYTES_MAX {
-            return Err(PasswordError::Long(path.to_owned()));
-        }
-        let lines = 1 + lines[1..].iter().filter(|line| !line.starts_with('#')).count();
-        Ok(Password { text, fallbacks: file.fallback_passwords(), lines })
-    }
-
-    fn login(self, user: &str) -> Login {
-        Login::new(user, self.text).with_fallbacks(self.fallbacks)
-    }
-}
-
-/// Reads a password from the first line of a file.
+/// Reads the [password](SecretFile::password) of a file, as a server does.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
-    Ok(read_and_warn(path)?.text)
-}
-
-/// Reads the password of another server, with the spaces that surround it in its line. A migration
-/// sends only one form, and releases up to 0.1.4 sent this one.
-pub(super) fn read_remote_password(path: &Path) -> Result<String, PasswordError> {
-    let login = read_and_warn(path)?.login(USER_DEFAULT);
-    let trimmed = login.password();
-    let form = login.passwords().iter().find(|it| *it != trimmed && it.trim_ascii() == trimmed);
-    Ok(form.map_or(trimmed, String::as_str).to_owned())
-}
-
-fn read_and_warn(path: &Path) -> Result<Password, PasswordError> {
-    let password = Password::read(path)?;
-    if password.lines > 1 {
-        let path = path.display();
-        let _ =
-            writeln!(io::stderr(), "kvorum: warning: {path}: only the first line is the password");
+    let file = File::open(path).and_then(SecretFile::read);
+    let file = file.map_err(|error| PasswordError::File(path.to_owned(), error))?;
+    let bytes = file.password().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
+    let password = String::from_utf8(bytes).map_err(|_| PasswordError::Binary(path.to_owned()))?;
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(PasswordError::Long(path.to_owned()));
+    }
+    if password.contains(LINE_ENDS) {
+        let _ = writeln!(
+            io::stderr(),
+            "kvorum: warning: {}: {}",
+            path.display(),
+            SecretFile::ALL_LINES
+        );
     }
     Ok(password)
 }
@@ -357,18 +321,5 @@ mod tests {
         assert_eq!(type_in(b"wrong\x15right\r").as_deref(), Some("right"));
         assert_eq!(type_in(b"never mind\x03"), None);
         assert_eq!(type_in(b"no end"), None);
-    }
-
-    #[test]
-    fn the_password_of_another_server_keeps_its_spaces() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for (text, password) in [
-            ("secret \r\n", "secret "),
-            ("\u{feff}secret\n", "secret"),
-            ("secret\n# a\n", "secret"),
-        ] {
-            std::fs::write(&file, text).unwrap();
-            assert_eq!(read_remote_password(file.path()).unwrap(), password);
-        }
     }
 }

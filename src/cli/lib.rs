@@ -475,7 +475,6 @@ fn run_bench(BenchFlags { mut args, command, port, mut access }: BenchFlags) -> 
         args.beside = beside;
     }
     args.access = access.options().map_err(ClientError::from)?;
-    servers::select_password(&args.servers, &args.access);
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }

@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use kvorum_client::{
-    CallOptions, Calls, Cause, Client, Connection, Error, ErrorKind, Login, Options,
-};
+use kvorum_client::{CallOptions, Calls, Cause, Client, Connection, Error, ErrorKind, Options};
 use kvorum_config::LISTEN_DEFAULT;
 use kvorum_machine::Seeds;
 use kvorum_machine::polling::{PAUSE, ask_all, pause};
@@ -410,21 +408,6 @@ fn client_at(servers: &[String], options: &Options) -> Result<Client, Error> {
         }
         pause();
     }
-}
-
-/// Finds the form of the password that the servers accept, for a command that sends it without the
-/// client library. That command reports any failure.
-pub(super) fn select_password(servers: &[String], options: &Options) {
-    const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-    if !options.login.as_ref().is_some_and(Login::is_undecided) {
-        return;
-    }
-    // The address may be only a default, so another program there must not get the password.
-    let anonymous = Options { login: None, ..options.clone() };
-    let deadline = Instant::now() + options.timeout.min(PROBE_TIMEOUT);
-    let is_kvorum = |server: &String| Connection::open_with(server, &anonymous, deadline).is_ok();
-    let servers = ask_all(servers.to_vec(), is_kvorum).into_iter().filter(|(_, is_up)| *is_up);
-    let _ = Client::connect_to_all(servers.map(|(server, _)| server), options.clone());
 }
 
 /// Replaces `error` if its only cause is that the servers belong to several groups of a store.

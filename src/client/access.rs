@@ -45,36 +45,13 @@ pub struct Tls {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     user: String,
-    /// The password, followed by its fallbacks.
-    passwords: Vec<String>,
-    accepted: Accepted,
+    password: String,
 }
-
-/// The index of the password that a server has accepted. Clones share it.
-#[derive(Clone, Default)]
-struct Accepted(Arc<Mutex<Option<usize>>>);
-
-/// Using a login does not change which logins it is equal to.
-impl PartialEq for Accepted {
-    fn eq(&self, _: &Accepted) -> bool {
-        true
-    }
-}
-
-impl Eq for Accepted {}
 
 impl Login {
     /// Creates credentials from a user name and a password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Login {
-        Login { user: user.into(), passwords: vec![password.into()], accepted: Accepted::default() }
-    }
-
-    /// Adds the passwords that a blocking connect tries in order if a server rejects the first.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_fallbacks(mut self, passwords: Vec<String>) -> Login {
-        self.passwords.extend(passwords);
-        Login { accepted: Accepted::default(), ..self }
+        Login { user: user.into(), password: password.into() }
     }
 
     /// Returns the user name.
@@ -83,47 +60,10 @@ impl Login {
         &self.user
     }
 
-    /// Returns the password, or the fallback that a server has accepted instead.
+    /// Returns the password.
     #[doc(hidden)]
     pub fn password(&self) -> &str {
-        &self.passwords[lock(&self.accepted.0).unwrap_or(0)]
-    }
-
-    /// Returns the password, followed by its fallbacks.
-    #[doc(hidden)]
-    pub fn passwords(&self) -> &[String] {
-        &self.passwords
-    }
-
-    /// Whether there are fallbacks, and no server has accepted a password yet.
-    #[doc(hidden)]
-    pub fn is_undecided(&self) -> bool {
-        self.passwords.len() > 1 && lock(&self.accepted.0).is_none()
-    }
-
-    /// Calls `connect` with the current password, and with another after each rejection.
-    #[doc(hidden)]
-    pub fn try_passwords<T, E>(
-        &self,
-        is_rejection: impl Fn(&E) -> bool,
-        mut connect: impl FnMut(&str) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let first = lock(&self.accepted.0).unwrap_or(0);
-        let mut result = connect(&self.passwords[first]);
-        if result.is_ok() {
-            // A fallback that another server has needed meanwhile takes precedence.
-            lock(&self.accepted.0).get_or_insert(first);
-        }
-        for index in (0..self.passwords.len()).filter(|index| *index != first) {
-            if !result.as_ref().is_err_and(&is_rejection) {
-                break;
-            }
-            result = connect(&self.passwords[index]);
-            if result.is_ok() {
-                *lock(&self.accepted.0) = Some(index);
-            }
-        }
-        result
+        &self.password
     }
 }
 
@@ -243,10 +183,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
-    use kvorum_protocol::ErrorCode;
-
     use super::*;
     use crate::Options;
 
@@ -257,30 +193,6 @@ mod tests {
         for shown in [format!("{login:?}"), format!("{options:#?}")] {
             assert!(shown.contains("ada") && !shown.contains("sesame"), "{shown}");
         }
-    }
-
-    /// Returns the passwords that are sent to a server with these verdicts.
-    fn tried(login: &Login, verdict: impl Fn(&str) -> Result<(), Failure>) -> String {
-        let sent = RefCell::new(String::new());
-        let _ = login.clone().try_passwords(Failure::is_of_login, |password| {
-            sent.borrow_mut().push_str(password);
-            verdict(password)
-        });
-        sent.into_inner()
-    }
-
-    #[test]
-    fn a_fallback_follows_only_a_rejection() {
-        let login = Login::new("ada", "a").with_fallbacks(vec!["b".into(), "c".into()]);
-        let denied = || Failure::Refused { code: Some(ErrorCode::Denied), message: String::new() };
-        assert_eq!(tried(&login, |_| Err(Failure::Silent)), "a");
-        let is_slow = |it: &str| Err(if it == "a" { denied() } else { Failure::Silent });
-        assert_eq!(tried(&login, is_slow), "ab");
-        assert!(login.is_undecided());
-        assert_eq!(tried(&login, |it| if it == "b" { Ok(()) } else { Err(denied()) }), "ab");
-        assert!(!login.is_undecided());
-        assert_eq!(tried(&login, |_| Err(denied())), "bac");
-        assert_eq!(login.password(), "b", "a server that rejects all does not affect the others");
     }
 
     #[test]

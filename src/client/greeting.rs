@@ -132,43 +132,27 @@ impl Home {
         self.access.found(name, address);
     }
 
-    /// The first bytes of a connection.
-    pub fn opening(&self) -> Vec<u8> {
-        self.opening_with(self.login().map_or("", Login::password))
-    }
-
-    /// Calls `connect` with the [`opening`](Home::opening), again for each fallback password that
-    /// it needs, and records a final rejection.
+    /// Calls `connect`, and records a rejected login.
     ///
     /// # Errors
     /// The server recently rejected the login, or `connect` failed.
     pub(super) fn log_in<T>(
         &self,
         address: &str,
-        connect: impl Fn(&[u8]) -> Result<T, Failure>,
+        connect: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         self.access.check(address)?;
-        // A node without a leader does not report a password as wrong.
-        let may_be_wrong = |failure: &Failure| {
-            failure.is_of_login()
-                || matches!(failure, Failure::Refused { code: Some(ErrorCode::NoLeader), .. })
-        };
-        let result = match self.login() {
-            Some(login) => {
-                login.try_passwords(may_be_wrong, |password| connect(&self.opening_with(password)))
-            }
-            None => connect(&self.opening()),
-        };
-        result.inspect_err(|failure| self.access.refused(address, failure))
+        connect().inspect_err(|failure| self.access.refused(address, failure))
     }
 
-    fn opening_with(&self, password: &str) -> Vec<u8> {
+    /// The first bytes of a connection.
+    pub fn opening(&self) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         let mut ask = |id, request: &Request<'_>| {
             encode_request(&mut bytes, &RequestHead { id, ..RequestHead::default() }, request);
         };
         if let Some(login) = &self.access.login {
-            let password = Password(password.as_bytes());
+            let password = Password(login.password().as_bytes());
             ask(LOGIN_ID, &Request::Auth { user: login.user().as_bytes(), password });
         }
         if self.begun.is_some() {

@@ -1,7 +1,4 @@
 //! The contents of a password or secret file, as the server and the client commands read them.
-//!
-//! The password is the first line, in whichever form an editor has saved it. Releases up to 0.1.4
-//! took the unchanged first line in the client commands, and stored users may have that password.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -13,6 +10,10 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 pub struct SecretFile(Vec<u8>);
 
 impl SecretFile {
+    /// The warning about a [`password`](SecretFile::password) of several lines.
+    pub const ALL_LINES: &str = "the password consists of all lines of the file; to use one line, \
+                                 put it first and start the others with #";
+
     /// Reads a file to its end.
     ///
     /// # Errors
@@ -50,8 +51,8 @@ impl SecretFile {
         Some(lines.map(str::to_owned).collect())
     }
 
-    /// Returns the password of a server: the first line if only comments follow it, and otherwise
-    /// all bytes. The first line of a longer password is too easy to guess.
+    /// Returns the password: the first line if only comments follow it, and otherwise all bytes.
+    /// The first line of a longer password is too easy to guess.
     #[must_use]
     pub fn password(&self) -> Option<Vec<u8>> {
         match self.lines().as_deref() {
@@ -62,19 +63,6 @@ impl SecretFile {
             }
             _ => Some(self.bytes().to_vec()),
         }
-    }
-
-    /// Returns the passwords that a client tries if a server rejects the first of
-    /// [`lines`](SecretFile::lines).
-    #[must_use]
-    pub fn fallback_passwords(&self) -> Vec<String> {
-        let Ok(text) = str::from_utf8(&self.0) else { return Vec::new() };
-        let line = text.lines().next().unwrap_or_default().trim_end_matches('\r');
-        let first = self.lines().unwrap_or_default().into_iter().next();
-        let mut passwords = vec![line.to_owned(), text.trim_ascii().to_owned()];
-        passwords.retain(|password| !password.is_empty() && Some(password) != first.as_ref());
-        passwords.dedup();
-        passwords
     }
 }
 
@@ -101,12 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn a_password_of_one_line_has_no_other_form() {
+    fn a_line_end_is_no_part_of_a_password() {
         for password in ["two words", "#hash"] {
             for end in ["", "\n", "\r\n", "\n\n"] {
                 let file = file(format!("{password}{end}"));
                 assert_eq!(file.password().unwrap(), password.as_bytes());
-                assert!(file.fallback_passwords().is_empty() && !file.has_hidden_bytes());
+                assert!(!file.has_hidden_bytes());
             }
         }
     }

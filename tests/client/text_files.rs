@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 
-use crate::support::cluster::Place;
 use crate::support::process::{Run as _, output_of};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
@@ -34,66 +33,27 @@ fn the_server_the_command_and_an_application_agree_on_a_password() {
 }
 
 #[test]
-fn a_password_that_a_user_of_an_earlier_release_took_from_a_file_stays_valid() {
-    let file = private_file("\u{feff}secret \n".as_bytes());
+fn a_file_of_several_lines_is_one_password() {
+    let file = private_file(b"first\nsecond\n");
     let flag = ["--password-file", file.path().to_str().unwrap()];
     let server = Server::start(&flag);
+    let output = kvorum().args(["ping", "-u", server.address()]).args(flag).run();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("all lines of the file"));
     let mut application = Resp::connect(server.address());
-    assert_eq!(application.ask(&["AUTH", "secret"]), ["+OK "]);
-    application.ask(&["ACL", "SETUSER", "old", "on", ">\u{feff}secret ", "+@all"]);
-    let ping = ["ping", "-u", server.address(), "--user", "old"];
-    assert_eq!(output_of(kvorum().args(ping).args(flag)), "PONG");
+    assert_eq!(application.ask(&["AUTH", "first\nsecond"]), ["+OK "]);
+    assert_eq!(application.ask(&["ACL", "LOG"]), ["*0 "]);
 }
 
-/// Runs a command whose password is the second form in its file.
-fn run_while_rejections_are_slow(command: &str) -> String {
+#[test]
+fn only_the_variable_keeps_the_spaces_around_a_password() {
     let file = private_file(b"secret \n");
     let server = Server::start(&[]);
     let mut application = Resp::connect(server.address());
-    assert_eq!(application.ask(&["ACL", "SETUSER", "old", "on", ">secret ", "+@all"]), ["+OK "]);
-    // Each wrong password doubles the delay of the next rejection, here to 1.6 seconds.
-    for guess in ["a", "b", "c", "d"] {
-        assert!(application.ask(&["AUTH", "old", guess])[0].starts_with("-WRONGPASS"));
-    }
-    let flags = ["-u", server.address(), "--timeout-ms=60000", "--user", "old", "--password-file"];
-    output_of(kvorum().arg(command).args(flags).arg(file.path()))
-}
-
-#[test]
-fn a_form_of_a_password_that_the_server_is_slow_to_reject_is_not_used() {
-    assert_eq!(run_while_rejections_are_slow("ping"), "PONG");
-    let status = run_while_rejections_are_slow("status");
-    assert!(status.contains("leader"), "{status}");
-}
-
-#[test]
-fn commands_with_their_own_handshake_find_the_form_of_a_password() {
-    let file = private_file(b"secret \n");
-    let server = Server::start(&[]);
-    let mut application = Resp::connect(server.address());
-    assert_eq!(application.ask(&["ACL", "SETUSER", "old", "on", ">secret ", "+@all"]), ["+OK "]);
-    for protocol in ["binary", "text", "resp"] {
-        let mut bench = kvorum();
-        bench.args(["bench", "-u", server.address(), "--user", "old", "--protocol", protocol]);
-        bench.args(["--requests", "10", "--connections", "1", "--password-file"]);
-        let output = bench.arg(file.path()).run();
-        assert!(output.status.success(), "{protocol}: {output:?}");
-    }
-}
-
-#[test]
-fn bench_finds_the_form_of_a_password_on_a_port_for_resp() {
-    let (file, address) = (private_file(b"secret \n"), Place::free().client);
-    let server = Server::start(&["--resp-listen", &address]);
-    let mut application = Resp::connect(server.address());
-    for (user, rule) in [("new", ">secret"), ("old", ">secret ")] {
-        assert_eq!(application.ask(&["ACL", "SETUSER", user, "on", rule, "+@all", "~*"]), ["+OK "]);
-        let mut bench = kvorum();
-        bench.args(["bench", "-u", &address, "--user", user, "--protocol", "resp"]);
-        bench.args(["--requests", "10", "--connections", "2", "--password-file"]);
-        let output = bench.arg(file.path()).run();
-        assert!(output.status.success(), "{user}: {output:?}");
-    }
+    assert_eq!(application.ask(&["ACL", "SETUSER", "ada", "on", ">secret ", "+@all"]), ["+OK "]);
+    let ping = ["ping", "-u", server.address(), "--user", "ada"];
+    assert_eq!(output_of(kvorum().args(ping).env("KVORUM_PASSWORD", "secret ")), "PONG");
+    assert!(!kvorum().args(ping).arg("--password-file").arg(file.path()).run().status.success());
 }
 
 #[test]

@@ -17,7 +17,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, getpeername, recv, send};
 
-use super::access::Login;
 use super::endpoint::Endpoint;
 use super::failure::Failure;
 use super::greeting::{Home, Introduction};
@@ -27,9 +26,6 @@ use tls::Secured;
 
 /// The timeout for connecting to one server, including the handshake.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Exceeds the longest delay with which a server throttles a wrong password.
-const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum connect timeout for each address of a host.
 const ADDRESS_TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -87,9 +83,8 @@ impl Socket {
         for (at, endpoint) in addresses.iter().enumerate() {
             let left = ends_at.saturating_duration_since(Instant::now());
             let part = part(left, addresses.len() - at).min(left);
-            let open =
-                |opening: &[u8]| Socket::open_at(endpoint, address, home, opening, part, deadline);
-            match home.log_in(address, open) {
+            let until = Instant::now() + part;
+            match home.log_in(address, || Socket::open_at(endpoint, address, home, until)) {
                 Ok(opened) => return Ok(opened),
                 Err(failure) => last = last.or(failure),
             }
@@ -101,25 +96,17 @@ impl Socket {
         endpoint: &Endpoint,
         address: &str,
         home: &Home,
-        opening: &[u8],
-        timeout: Duration,
-        deadline: Instant,
+        until: Instant,
     ) -> Result<Opened, Failure> {
-        let began = Instant::now();
-        let mut until = deadline.min(began + timeout);
         let tls = Secured::new(address, home)?;
         let stream = endpoint.connect(remaining(until)?)?;
         stream.set_read_timeout(Some(TICK))?;
         let socket = Socket { stream, tls };
-        socket.begin(opening)?;
+        socket.begin(&home.opening())?;
         let mut input = Input::default();
         loop {
             if let Some(introduction) = home.verify(address, &mut input)? {
                 return Ok((socket, input, introduction));
-            }
-            // The server is alive, and only its rejection lets the client try the next password.
-            if !input.unread().is_empty() && home.login().is_some_and(Login::is_undecided) {
-                until = deadline.min(began + timeout.max(REJECTION_TIMEOUT));
             }
             let received = socket.receive_until(&mut input, until);
             received.map_err(|failure| socket.explain(failure))?;

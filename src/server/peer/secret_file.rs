@@ -104,11 +104,7 @@ pub fn read_password(path: &Path) -> Result<OwnPassword, SecretError> {
     let file = read(path).map_err(error)?;
     let password = file.password().ok_or_else(|| error(Fault::Empty))?;
     if password == file.bytes() && file.lines().is_some_and(|lines| lines.len() > 1) {
-        log::warn!(
-            "{}: the password consists of all lines of the file; to use one line, put it first \
-             and start the others with #",
-            path.display()
-        );
+        log::warn!("{}: {}", path.display(), SecretFile::ALL_LINES);
     }
     OwnPassword::new(&password).ok_or_else(|| error(Fault::Long))
 }

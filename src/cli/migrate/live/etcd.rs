@@ -107,10 +107,7 @@ fn source(flags: &ImportFlags, url: &str) -> Result<Endpoints, Error> {
 fn target(flags: &ImportFlags) -> Result<Endpoints, Error> {
     let addresses = match &flags.etcd.etcd_servers[..] {
         [] => reported_ports(&flags.client)?,
-        given => {
-            crate::servers::select_password(&flags.client.servers(), &flags.client.options()?);
-            given.to_vec()
-        }
+        given => given.to_vec(),
     };
     let kvorum_client::Options { tls, login, timeout, .. } = flags.client.options()?;
     let server_name = tls.as_ref().and_then(|tls| tls.server_name.clone());

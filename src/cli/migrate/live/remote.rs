@@ -7,7 +7,7 @@ use kvorum_client::{Identity, Login};
 use kvorum_tls::{ClientConfig, ClientFiles};
 
 use crate::Error;
-use crate::access::{USER_DEFAULT, read_remote_password};
+use crate::access::{USER_DEFAULT, read_password};
 use crate::address::parse_servers;
 use crate::servers::{ClientError, invalid};
 
@@ -81,7 +81,7 @@ impl RemoteFlags {
         let settings = parse(&format!("{credentials}@"), None)?.1;
         let user = self.remote_user.clone().or(settings.user);
         let password = match &self.remote_password_file {
-            Some(file) => Some(read_remote_password(file).map_err(ClientError::from)?),
+            Some(file) => Some(read_password(file).map_err(ClientError::from)?),
             None => settings.password,
         };
         if user.is_some() && password.is_none() {
