@@ -101,16 +101,6 @@ impl EvictionPolicy {
     pub fn is_volatile(self) -> bool {
         self != Self::None && !self.evicts_any()
     }
-
-    /// Returns the nearest policy of release 0.1.4 that may evict the same keys.
-    #[must_use]
-    pub fn of_release_0_1_4(self) -> EvictionPolicy {
-        match self {
-            Self::None | Self::Lfu => self,
-            _ if self.is_volatile() => Self::Ttl,
-            _ => Self::Lru,
-        }
-    }
 }
 
 /// The settings of one database, which `--evict` does not affect.

@@ -280,10 +280,10 @@ pub enum Evict {
 
 impl Evict {
     fn nearest(policy: EvictionPolicy) -> Evict {
-        match policy.of_release_0_1_4() {
+        match policy {
             EvictionPolicy::None => Evict::None,
-            EvictionPolicy::Ttl => Evict::Ttl,
             EvictionPolicy::Lfu => Evict::Lfu,
+            _ if policy.is_volatile() => Evict::Ttl,
             _ => Evict::Lru,
         }
     }

@@ -40,7 +40,6 @@ pub enum Condition {
     ForwardingStalled,
     AwaitingVoters,
     NoInodes,
-    LimitsOutdated,
     ArchiveGrowing,
 }
 
@@ -77,7 +76,7 @@ pub struct Row {
 
 impl Condition {
     /// All conditions, in the order of their bits. Members exchange the bits, so append new ones.
-    pub const ALL: [Condition; 27] = [
+    pub const ALL: [Condition; 26] = [
         Condition::LogDiskFull,
         Condition::LogDiskStalled,
         Condition::ValueDiskFull,
@@ -103,9 +102,15 @@ impl Condition {
         Condition::ForwardingStalled,
         Condition::AwaitingVoters,
         Condition::NoInodes,
-        Condition::LimitsOutdated,
         Condition::ArchiveGrowing,
     ];
+
+    /// Returns the condition's bit. Release 0.1.5 uses the one after `NoInodes` for a condition of
+    /// its own.
+    const fn bit(self) -> u64 {
+        let position = self as u32;
+        if position <= Condition::NoInodes as u32 { 1 << position } else { 2 << position }
+    }
 
     /// Returns the condition's row of the table.
     #[must_use]
@@ -313,15 +318,6 @@ impl Condition {
                 is_fit: true,
                 serves: Serves::Deletions,
             },
-            Condition::LimitsOutdated => Row {
-                name: "limits_outdated",
-                problem: "--database-limits are counted as in 0.1.4, because a database takes more \
-                          memory than its limit",
-                remedy: "raise them in the configuration of all nodes, at most fourfold, until \
-                         this condition ends; they then count memory for good",
-                is_fit: true,
-                serves: Serves::Everything,
-            },
         }
     }
 }
@@ -352,12 +348,12 @@ impl Conditions {
     #[inline]
     #[must_use]
     pub fn has(self, condition: Condition) -> bool {
-        self.0 >> condition as u32 & 1 == 1
+        self.0 & condition.bit() != 0
     }
 
     /// Adds or removes a condition.
     pub fn set(&mut self, condition: Condition, holds: bool) {
-        let bit = 1 << condition as u32;
+        let bit = condition.bit();
         self.0 = if holds { self.0 | bit } else { self.0 & !bit };
     }
 
@@ -410,10 +406,11 @@ mod tests {
             archive_failing archive_stalled indexes_large memory_full floor_full index_paused \
             disk_limit disk_too_small secret_differs settings_differ no_leader no_data behind \
             outdated not_formed leaving commit_stalled replication_paused forwarding_stalled \
-            awaiting_voters no_inodes limits_outdated archive_growing";
-        let names = Vec::from_iter(names.split(' '));
-        for (bit, condition) in Condition::ALL.into_iter().enumerate() {
-            let set = Conditions::parse(&format!("of_a_later_release,{}", names[bit]));
+            awaiting_voters no_inodes unused archive_growing";
+        let names = names.split(' ').enumerate().filter(|(_, name)| *name != "unused");
+        assert_eq!(names.clone().count(), Condition::ALL.len());
+        for ((bit, name), condition) in names.zip(Condition::ALL) {
+            let set = Conditions::parse(&format!("of_a_later_release,{name}"));
             assert_eq!((set.0, Vec::from_iter(set.iter())), (1 << bit, vec![condition]));
         }
     }

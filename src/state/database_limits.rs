@@ -14,6 +14,15 @@ impl State {
     pub fn database_size(&self, number: u8, size: Size) -> u64 {
         self.store.databases[self.metadata.db_index(number)].size(size)
     }
+
+    /// Whether the stored limits do not count memory yet, and a database exceeds `limits` that do.
+    #[must_use]
+    pub fn outgrows_as_memory(&self, limits: &DatabaseLimits) -> bool {
+        let exceeds = |(number, limit): (u8, DatabaseLimit)| {
+            limit.bytes_max.is_some_and(|max| self.database_size(number, Size::Memory) > max)
+        };
+        self.store.limited_size != Size::Memory && limits.iter().any(exceeds)
+    }
 }
 
 /// The growth of a script that counts as small, such as that of a worker which takes a job.
@@ -22,17 +31,12 @@ const SMALL_GROWTH_BYTES: u64 = 4 << 10;
 /// From cluster version 11 on, this part of the record means that the limits count memory.
 const COUNTS_MEMORY: &str = "memory";
 
-/// Returns the record of the `--database-limits` `target`. From cluster version 11 on, it can also
-/// have the limits that apply `for_now`, which are a step towards those.
+/// Returns the record of the `--database-limits` `target`, and of the limits that apply `for_now`,
+/// which are a step towards those.
 #[must_use]
-pub fn database_limits_record(
-    target: &DatabaseLimits,
-    size: Size,
-    for_now: &DatabaseLimits,
-) -> String {
-    let size = if size == Size::Memory { COUNTS_MEMORY } else { "" };
+pub fn database_limits_record(target: &DatabaseLimits, for_now: &DatabaseLimits) -> String {
     let step = if for_now == target { String::new() } else { for_now.to_string() };
-    format!("{target};{size};{step}").trim_end_matches(';').to_owned()
+    format!("{target};{COUNTS_MEMORY};{step}").trim_end_matches(';').to_owned()
 }
 
 /// Decodes the `--database-limits` of the last leader.

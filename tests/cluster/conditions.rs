@@ -65,7 +65,6 @@ rows! {
     ForwardingStalled => forwarding_stalled,
     AwaitingVoters => awaiting_voters,
     NoInodes => no_inodes,
-    LimitsOutdated => limits_outdated,
 }
 
 /// Three nodes with the ports of all protocols. Node 1 is the one that gets a condition.
@@ -321,25 +320,6 @@ fn no_inodes(condition: Condition) {
     let files = disk.use_up_inodes();
     ward.check(condition);
     drop(files);
-    ward.check_end(condition);
-}
-
-fn limits_outdated(condition: Condition) {
-    let flags = ["--database-limits=0=1mb:lru"];
-    let mut ward = Ward::prepare(&flags, &flags);
-    (1..=3).for_each(|id| ward.cluster.start_node_with(id, &["--hold-cluster-version=10"]));
-    let mut client = ward.resp(ward.cluster.leader());
-    until("the limits are in the log", || ask(&mut client, "INFO memory").find(",max=1048576"));
-    let script = "for i = 1, 4000 do redis.call('xadd', i, '*', 'f', 'v') end return 1";
-    client.send(&["EVAL", script, "0"]);
-    assert_eq!(client.next().trim_end(), ":1");
-    (1..=3).for_each(|id| drop(ward.cluster.terminate(id)));
-    let ward = ward.start();
-    until("a write raises the version", || {
-        ask(&mut ward.resp(1), "INCR n").strip_prefix(':').map(drop)
-    });
-    ward.check(condition);
-    assert_eq!(ask(&mut ward.resp(1), "FLUSHALL"), "+OK");
     ward.check_end(condition);
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the deterministic core, scripted and randomized, and the linearizability tests.
 
 mod collections;
+mod database_limits;
 mod documents;
 mod etcd;
 mod features;

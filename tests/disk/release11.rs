@@ -10,6 +10,9 @@
 //!
 //! `dirty` ran with `--fsync never`. `node.jsonl` is that release's sorted export of either
 //! directory. `backup` is the node's, and `bucket` has the objects of its archive.
+//!
+//! `outdated` is different: a stopped node that was held at version 10, with the record of
+//! `--database-limits` that 0.1.4 writes. Its 4,000 streams take more memory than their limit.
 
 use std::fs;
 
@@ -72,4 +75,25 @@ fn an_archive_is_restored_from_a_bucket() {
     }
     let data = restored_by(&mut bucket.command("restore s3://backups/store"));
     assert_serves(&Server::start_in(data.path(), &[]));
+}
+
+#[test]
+fn a_store_that_is_full_under_the_old_limits_opens_only_with_limits_that_fit() {
+    let data = FIXTURES.unpack("outdated.tar.xz");
+    let refused = Server::try_start(data.path(), &["--database-limits=0=1mb:lru,1=1mb"]);
+    let exit = refused.err().expect("the limit would evict keys");
+    assert_eq!(exit.code, Some(1));
+    let (_, remedy) = exit.error_line().split_once("set --database-limits ").unwrap();
+    let (limits, _) = remedy.split_once(' ').unwrap();
+    assert!(limits.ends_with(":lru,1=1048576:none"), "{limits}");
+
+    let server = Server::start_in(data.path(), &["--database-limits", limits]);
+    let mut client = Resp::connect(server.address());
+    until("the limit counts memory", || {
+        let info = ask(&mut client, "INFO memory");
+        let (used, _) = info.split_once("memory_db0:used=")?.1.split_once(',')?;
+        (used.parse::<u64>().unwrap() > 1 << 20).then_some(())
+    });
+    assert_eq!(ask(&mut client, "INCR n"), ":1");
+    assert_eq!(ask(&mut client, "DBSIZE"), ":4001");
 }

@@ -225,11 +225,7 @@ fn a_large_job_leaves_the_reserve_to_the_workers() {
 
 #[test]
 fn a_lower_limit_is_reached_in_steps_that_keep_the_hot_keys() {
-    ["", " --hold-cluster-version=10"].into_iter().for_each(lower_limit);
-}
-
-fn lower_limit(flags: &str) {
-    let server = start(&format!("--database-limits=0=60mb:lru{flags}"));
+    let server = start("--database-limits=0=60mb:lru");
     let mut cache = connect(server.address(), 0);
     assert_eq!(repeat(&mut cache, "SET # V", 0..10_000), 0);
     // An entry that evicts the excess itself takes the oldest keys, and these are the hot ones.
@@ -255,31 +251,6 @@ fn workers_drain_a_queue_whose_limit_is_lowered_far() {
         assert_eq!(ask(&mut client, "LTRIM jobs 100 -1"), "+OK");
     }
     assert_eq!(ask(&mut client, "RPUSH jobs 1"), ":1");
-}
-
-#[test]
-fn an_upgrade_evicts_nothing_until_the_limits_are_raised() {
-    let data = tempfile::tempdir().unwrap();
-    let limits = "--database-limits=0=1mb:lru";
-    let mut server = Server::start_in(data.path(), &[limits, "--hold-cluster-version=10"]);
-    let mut client = connect(server.address(), 0);
-    assert_eq!(repeat(&mut client, "XADD # * f v", 0..4000), 0);
-    assert_eq!(ask(&mut client, "DBSIZE"), ":4000");
-    server.terminate();
-
-    let server = Server::start_in(data.path(), &[limits]);
-    let mut client = connect(server.address(), 0);
-    assert_eq!(ask(&mut client, "INCR n"), ":1");
-    until("the node warns", || server.text().ask("STATUS").find("limits_outdated"));
-    assert_eq!(ask(&mut client, "CONFIG SET database-limits 0=1100kb:lfu"), "+OK");
-    until("the change applies", || ask(&mut client, "INFO memory").find(",max=1126400,"));
-    assert_eq!(ask(&mut client, "INCR n"), ":2");
-    assert_eq!(ask(&mut client, "DBSIZE"), ":4001");
-    assert!(server.text().ask("STATUS").contains("limits_outdated"));
-    assert_eq!(ask(&mut client, "CONFIG SET database-limits 0=16mb:lru"), "+OK");
-    until("it counts memory", || (used(&mut client, 0) > 2 * MIB).then_some(()));
-    until("the warning ends", || (!server.text().ask("STATUS").contains("limits_")).then_some(()));
-    assert_eq!(ask(&mut client, "DBSIZE"), ":4001");
 }
 
 #[test]

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use crate::conditions::Condition;
-use crate::duties::eviction::limits::exceeds_in_memory;
 use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::replicated::limits::admission::disk_refusal;
 use crate::replicated::limits::{self, Gauge, Refused, Resource};
 use crate::shards::{Shards, is_joining};
-use kvorum_state::store::Size;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
@@ -56,9 +54,6 @@ impl Probe {
                 .is_some_and(|age| age < 2 * replicated.config.election_timeout)
         };
         let is_paused = Indexing::of(&replicated.state.store).statuses().any(|it| it.is_paused);
-        let has_outdated_limits = replicated.state.store.limited_size != Size::Memory
-            && replicated.state.metadata.rules().limits_count_memory
-            && exceeds_in_memory(replicated, &replicated.state.store.target_limits);
         let causes = [
             (Condition::ValueDiskFull, has_failed),
             (Condition::ValueDiskStalled, is_stalled),
@@ -66,7 +61,6 @@ impl Probe {
             (Condition::NotFormed, is_joining || shards.awaits_machines()),
             (Condition::IndexesLarge, has_large_indexes(replicated)),
             (Condition::IndexPaused, is_paused),
-            (Condition::LimitsOutdated, has_outdated_limits),
         ];
         replicated.track_index_builds();
         let is_midway = replicated.is_midway();

@@ -46,7 +46,7 @@ fn delay(condition: Condition, config: &RaftConfig) -> Duration {
         LogDiskFull | ValueDiskFull | ArchiveFailing | ArchiveStalled | ArchiveGrowing => {
             Duration::ZERO
         }
-        DiskTooSmall | NoInodes | SettingsDiffer | Leaving | LimitsOutdated => Duration::ZERO,
+        DiskTooSmall | NoInodes | SettingsDiffer | Leaving => Duration::ZERO,
         // A store at its limit would otherwise log a line for each deletion.
         LogDiskStalled | MemoryFull | FloorFull | DiskLimit | IndexesLarge | IndexPaused => {
             Duration::from_secs(1)

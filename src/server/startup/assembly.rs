@@ -23,6 +23,7 @@ use super::data::first_members::{self, Start};
 use super::endpoints;
 use super::error::ServeError;
 use super::ports::Ports;
+use super::stored_limits::check_stored_limits;
 use crate::admission::ClientTls;
 use crate::auth::{OwnPassword, Protection, Users, is_remote};
 use crate::clock;
@@ -89,6 +90,7 @@ impl Prepared {
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
         warn_of_old_version(&config, &node);
         warn_of_bootstrap(&settings, &node);
+        check_stored_limits(&node).map_err(ServeError::system("start"))?;
         configure(&mut node, &settings);
         let snapshots = snapshots_config(
             &config,

@@ -15,6 +15,7 @@ mod error;
 mod ports;
 mod secrets;
 mod serve;
+mod stored_limits;
 
 pub use data::join::AskMembers;
 pub use data::repair::{Repaired, repair};

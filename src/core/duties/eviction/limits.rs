@@ -5,11 +5,11 @@
 //! would be beyond the reserve with which its workers drain it. The next step waits for the
 //! database to shrink, so a cache's writers go on meanwhile.
 //!
-//! Release 0.1.4 counted a smaller size than the memory. Its limits keep that meaning until all
-//! databases fit into them, so that an upgrade evicts no key.
+//! A stored record of release 0.1.4 counts a smaller size than the memory. A node does not start if
+//! its replacement would evict keys. The leader checks that again, because the limits of most
+//! voters need not be its own, and the data may have grown since.
 
 use kvorum_commands::{DatabaseLimit, DatabaseLimits};
-use kvorum_protocol::cluster_version::{RELEASE_0_1_4, RELEASE_0_1_5};
 use kvorum_state::database_limits::database_limits_record;
 use kvorum_state::store::Size;
 
@@ -18,63 +18,37 @@ use crate::replicated::ReplicatedState;
 /// A step lowers a limit to this fraction below the size of its database.
 const STEP_PART: u64 = 32;
 
-/// Returns the next record and its cluster version, if the log does not have it yet.
+/// Returns the next record, if the log does not have it yet.
 #[inline]
-pub(super) fn next_record(replicated: &ReplicatedState) -> Option<(String, u16)> {
+pub(super) fn next_record(replicated: &ReplicatedState) -> Option<String> {
     let own = replicated.raft.membership().is_alone().then_some(&replicated.config.database_limits);
     let target = own.or(replicated.limits.databases.agreed.as_ref())?;
     let store = &replicated.state.store;
     let is_current = *target == store.limits
         && *target == store.target_limits
-        && (store.limited_size == Size::Memory
-            || !replicated.state.metadata.rules().limits_count_memory
-            || exceeds_in_memory(replicated, target));
+        && store.limited_size == Size::Memory;
     if is_current { None } else { step_towards(replicated, target) }
 }
 
-/// Whether a database would be over its limit if that counted memory.
-pub(crate) fn exceeds_in_memory(replicated: &ReplicatedState, limits: &DatabaseLimits) -> bool {
-    limits.iter().any(|(number, limit)| {
-        limit
-            .bytes_max
-            .is_some_and(|max| replicated.state.database_size(number, Size::Memory) > max)
-    })
-}
-
 #[cold]
-fn step_towards(replicated: &ReplicatedState, target: &DatabaseLimits) -> Option<(String, u16)> {
-    let store = &replicated.state.store;
-    if !replicated.versions().supports(RELEASE_0_1_5) {
-        // That record has only the step. A database without a policy has no reserve to keep.
-        let former = |(number, it): (u8, DatabaseLimit)| {
-            let it = if it.evicts() { next_limit(replicated, number, it, Size::Data) } else { it };
-            (number, DatabaseLimit { policy: it.policy.of_release_0_1_4(), ..it })
-        };
-        let for_now = DatabaseLimits::from_iter(target.iter().map(former));
-        let is_due = for_now != store.limits && replicated.versions().supports(RELEASE_0_1_4);
-        return is_due.then(|| (for_now.to_string(), RELEASE_0_1_4));
+fn step_towards(replicated: &ReplicatedState, target: &DatabaseLimits) -> Option<String> {
+    if replicated.state.outgrows_as_memory(target) {
+        return None;
     }
-    let is_outdated = store.limited_size != Size::Memory && exceeds_in_memory(replicated, target);
-    let size = if is_outdated { Size::Data } else { Size::Memory };
-    let for_now =
-        target.iter().map(|(number, it)| (number, next_limit(replicated, number, it, size)));
+    let store = &replicated.state.store;
+    let for_now = target.iter().map(|(number, it)| (number, next_limit(replicated, number, it)));
     let for_now = DatabaseLimits::from_iter(for_now);
-    let is_logged =
-        for_now == store.limits && *target == store.target_limits && size == store.limited_size;
-    (!is_logged).then(|| (database_limits_record(target, size, &for_now), RELEASE_0_1_5))
+    let is_logged = for_now == store.limits
+        && *target == store.target_limits
+        && store.limited_size == Size::Memory;
+    (!is_logged).then(|| database_limits_record(target, &for_now))
 }
 
 /// Returns the limit that a database gets next, on the way to `target`.
-fn next_limit(
-    replicated: &ReplicatedState,
-    number: u8,
-    target: DatabaseLimit,
-    size: Size,
-) -> DatabaseLimit {
-    let store = &replicated.state.store;
-    let current = store.limits.get(number).filter(|_| store.limited_size == size);
+fn next_limit(replicated: &ReplicatedState, number: u8, target: DatabaseLimit) -> DatabaseLimit {
+    let current = replicated.state.store.limits.get(number);
     let current = current.and_then(|it| it.bytes_max).unwrap_or(u64::MAX);
-    let used = replicated.state.database_size(number, size);
+    let used = replicated.state.database_size(number, Size::Memory);
     let step = used - used / STEP_PART;
     let next = |max: u64| match step {
         _ if step <= max || current <= max => max,

@@ -4,13 +4,13 @@
 //! that was written after it was chosen stays. Followers report their reads to the leader, so that
 //! LRU and LFU see the reads of all nodes.
 
-pub(crate) mod limits;
+mod limits;
 mod victims;
 
 use std::cmp::Reverse;
 
 use kvorum_commands::Record;
-use kvorum_protocol::cluster_version::{COMMANDS, Rules};
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_5, Rules};
 use kvorum_protocol::command::{Reason, Removal};
 use kvorum_protocol::limits::REPORTED_READS_MAX;
 use kvorum_protocol::peer::Message;
@@ -89,8 +89,8 @@ impl Evictor {
             replicated.exhausted_until = None;
         }
         replicated.limits.databases.settle(replicated.raft.log().applied());
-        if let Some((text, version)) = limits::next_record(replicated) {
-            return self.publish_limits(replicated, &text, version);
+        if let Some(text) = limits::next_record(replicated) {
+            return self.publish_limits(replicated, &text);
         }
         let exceeded = self.exceeded_limit(replicated);
         if !replicated.state.store.limits.is_empty() && replicated.may_remove(self.last_entry) {
@@ -102,10 +102,10 @@ impl Evictor {
     }
 
     /// Writes new `--database-limits` to the log.
-    fn publish_limits(&mut self, replicated: &mut ReplicatedState, limits: &str, version: u16) {
+    fn publish_limits(&mut self, replicated: &mut ReplicatedState, limits: &str) {
         if replicated.may_remove(self.last_entry) {
             self.searched_at = replicated.raft.log().applied();
-            if replicated.need_version(|| version).is_ok() {
+            if replicated.need_version(|| RELEASE_0_1_5).is_ok() {
                 self.push(
                     replicated,
                     Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())),
