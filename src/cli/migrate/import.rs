@@ -101,7 +101,6 @@ enum Format {
     /// The JSON of `consul kv export`, whose values are in base64
     Consul,
     /// An RDB file, an AOF or an appendonlydir
-    #[value(aliases = ["rdb", "aof"])]
     Redis,
     /// A snapshot of etcd
     Etcd,
