@@ -320,6 +320,8 @@ rules! {
         reserves_consul_database,
         /// `FT.CREATE` and `FT.ALTER` refuse a path with a regular expression.
         checks_index_paths,
+        /// `COMMAND DOCS` and the `HELP` subcommands return empty replies in scripts.
+        hides_help_from_scripts,
     }
 }
 

@@ -33,6 +33,7 @@
 //! | `table` | the index of all rows, and what names them: `COMMAND` and [`acl`] |
 //! | `classify` | the properties of a request, such as its keys and its need for memory |
 //! | `dispatch`, `run`, `script` | execution for a connection, a log entry and a script |
+//! | `replay` | the behaviour of earlier cluster versions, which stored logs need |
 
 mod admin;
 mod classify;
@@ -48,8 +49,8 @@ mod effects;
 mod glob;
 pub mod key_order;
 pub mod keyspace;
-mod pipeline;
 pub mod rdb;
+mod replay;
 mod run;
 mod score;
 mod script;
@@ -108,7 +109,7 @@ pub use effects::{
     Setting, Wait,
 };
 pub use glob::matches;
-pub use pipeline::Pipeline;
+pub use replay::pipeline::Pipeline;
 pub use run::{
     is_forwardable, is_message, run, run_around_searches, run_long_read, run_read,
     run_read_transaction, run_slice, run_transaction,

@@ -42,7 +42,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("Returns the distribution of each command's execution time.")
         .since("7.0.0")
         .arguments(&[optional(many(argument("command", Kind::String)))]),
-    row("latency|doctor", 2, Handler::Report(doctor, former_advice), LATENCY)
+    row("latency|doctor", 2, Handler::Report(doctor, fixed_advice), LATENCY)
         .summary("Returns advice on finding the cause of latency."),
     row("latency|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), HELP)
         .summary("Lists the subcommands.")
@@ -143,12 +143,12 @@ fn doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     Ok(())
 }
 
-fn empty_array(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
+pub(crate) fn empty_array(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.array(0);
     Ok(())
 }
 
-fn empty_map(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
+pub(crate) fn empty_map(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.map(0);
     Ok(())
 }
@@ -158,8 +158,8 @@ fn zero(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     Ok(())
 }
 
-/// Scripts of released cluster versions can read this text, so it must not change.
-fn former_advice(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
+/// Scripts can store this text, so it must not change.
+fn fixed_advice(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.verbatim(
         "kvorum keeps no history of delays. SLOWLOG GET has the commands that took long, and the \
          metrics of --http-listen how long the disk and the other members take.\n",

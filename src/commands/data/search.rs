@@ -496,7 +496,7 @@ impl<'a> Change<'a> {
         let record = self.catalog.encode()?;
         if !Rules::of(keys.cluster_version()).drops_indexed_documents {
             put_setting(keys, Catalog::KEY, &record);
-            return self.deleted.map_or(Ok(()), |it| legacy_delete_documents(keys, &it));
+            return self.deleted.map_or(Ok(()), |it| keys.delete_covered_keys(&it));
         }
         let Deletions { starts, pending } = &mut self.deletions;
         if let Some(Definition { name, words, .. }) = self.deleted {
@@ -513,17 +513,4 @@ impl<'a> Change<'a> {
         put_setting(keys, Catalog::KEY, &record);
         Ok(())
     }
-}
-
-/// Deletes all keys of an index's type and prefixes, even those that it has left out.
-fn legacy_delete_documents(keys: &mut dyn KeyspaceMut, index: &Definition<'_>) -> Result {
-    let (schema, mut names) = (Schema::parse(&index.words)?, Vec::new());
-    keys.of(0).each(&mut |key| names.extend(schema.covers(key).then(|| key.to_vec())));
-    names.sort_unstable();
-    for key in names {
-        if keys.find(&key).is_some_and(|it| it.value.kind() == Some(schema.kind)) {
-            delete_one(keys, &key);
-        }
-    }
-    Ok(())
 }

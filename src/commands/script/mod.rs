@@ -280,7 +280,9 @@ fn run_on_state<'a>(
         None => run(args, &Transient::new(keys), reply),
     };
     match (state, keys) {
-        (StateHandler::Answer(run), _) => run(args, reply),
+        (StateHandler::Answer(run), _) => {
+            stubs::of_help(row, reply.cluster_version).unwrap_or(run)(args, reply)
+        }
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) if keys.database() == *number => {
             read(run, *keys, reply)
         }

@@ -4,6 +4,7 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::hash_slot;
 
+use crate::admin::latency::{empty_array, empty_map};
 use crate::command_error::Checked;
 use crate::spec::{Answer, CommandSpec};
 use crate::words::{integer, is};
@@ -19,6 +20,17 @@ pub(super) fn of(row: &CommandSpec, cluster_version: u16) -> Option<Answer> {
         "info" => Some(info),
         "wait" | "waitaof" => Some(wait),
         "cluster|keyslot" => Some(key_slot),
+        _ => None,
+    }
+}
+
+/// Returns the handler that replaces a command's documentation in scripts, which could store a text
+/// that the next release rewords.
+pub(super) fn of_help(row: &CommandSpec, cluster_version: u16) -> Option<Answer> {
+    match row.name {
+        _ if !Rules::of(cluster_version).hides_help_from_scripts => None,
+        "command|docs" => Some(empty_map),
+        name if name.ends_with("|help") => Some(empty_array),
         _ => None,
     }
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod flag;
 pub(crate) mod key_spec;
-pub(crate) mod legacy;
 pub(crate) mod needed;
 pub(crate) mod traits;
 

@@ -307,7 +307,7 @@ fn doc(reply: &mut Reply<'_>, row: &CommandSpec) {
     field(reply, "group", about.group);
     field(reply, "complexity", about.complexity);
     let last_spec = row.reported_keys(reply.cluster_version).len().saturating_sub(1);
-    arguments(reply, row.reported_arguments(reply.cluster_version), last_spec);
+    arguments(reply, &row.reported_arguments(reply.cluster_version), last_spec);
     if !subcommands.is_empty() {
         reply.bulk(b"subcommands");
         named_docs(reply, subcommands);

@@ -9,7 +9,6 @@
 pub(crate) mod absent;
 pub mod acl;
 pub(crate) mod command;
-pub(crate) mod legacy;
 pub(crate) mod plain;
 pub(crate) mod spelled;
 

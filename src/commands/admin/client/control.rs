@@ -4,14 +4,14 @@ use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::CLIENT;
-use super::filter::{Client, FILTERS, Filter, TYPE};
+use super::filter::{Client, FILTERS, Filter};
 use crate::command_error::{Checked, CommandError};
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::effects::{After, ServerEffect};
 use crate::spec::flag::Flag;
 use crate::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional, row, token, word,
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
+    word,
 };
 use crate::stats::facts::ClientFacts;
 use crate::words::{integer, is};
@@ -36,25 +36,6 @@ pub(crate) const KILL: CommandSpec = row("client|kill", -3, Handler::Barrier(kil
             argument("new-format", Kind::Block(FILTERS)),
         ]),
     )]);
-
-/// The arguments of `CLIENT KILL` before cluster version 11.
-pub(crate) const FORMER_KILL: &[Argument] = &[argument(
-    "filter",
-    Kind::OneOf(&[
-        argument("old-format", Kind::String),
-        many(argument(
-            "new-format",
-            Kind::OneOf(&[
-                token("ID", "client-id", Kind::Integer),
-                TYPE,
-                token("USER", "username", Kind::String),
-                token("ADDR", "addr", Kind::String),
-                token("LADDR", "laddr", Kind::String),
-                token("SKIPME", "skipme", Kind::String),
-            ]),
-        )),
-    ]),
-)];
 
 pub(crate) const UNBLOCK: CommandSpec = row("client|unblock", -3, Handler::Barrier(unblock), ADMIN)
     .summary("Ends the wait of a connection that is in a blocking command.")

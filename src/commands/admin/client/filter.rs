@@ -19,7 +19,7 @@ const TYPES: &[Argument] = &[
     word("pubsub", "PUBSUB"),
 ];
 
-pub(super) const TYPE: Argument = token("TYPE", "client-type", Kind::OneOf(TYPES));
+pub(crate) const TYPE: Argument = token("TYPE", "client-type", Kind::OneOf(TYPES));
 
 const IDS: Kind = Kind::Block(&[many(argument("client-id", Kind::Integer))]);
 

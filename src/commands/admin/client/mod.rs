@@ -1,7 +1,7 @@
 //! `CLIENT`: the subcommand table, and the subcommands that name and list connections.
 
 pub(crate) mod control;
-mod filter;
+pub(crate) mod filter;
 pub(crate) mod tracking;
 
 use std::fmt::Write;

@@ -15,7 +15,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::words::is;
 use position::Position;
-pub(crate) use rows::{FORMER_SEARCH, FORMER_SEARCH_STORE, ROWS};
+pub(crate) use rows::ROWS;
 
 fn geoadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (mut options, mut first) = (AddOptions::default(), 2);

@@ -63,22 +63,17 @@ const RADIUS_ARGUMENTS: &[Argument] = &[
 const BY_MEMBER_ARGUMENTS: &[Argument] =
     &[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER, STORE, STOREDIST];
 
-const fn search_arguments(from: Argument, by: Argument) -> [Argument; 8] {
-    [KEY, from, by, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]
-}
-
-const fn search_store_arguments(from: Argument, by: Argument) -> [Argument; 7] {
-    let (destination, source) = (argument("destination", Kind::Key), argument("source", Kind::Key));
-    [destination, source, from, by, ORDER, COUNT, optional(word("storedist", "STOREDIST"))]
-}
-
-const FORMER_BY: Argument = argument("by", Kind::OneOf(SHAPES.split_at(2).0));
-
-/// The arguments of `GEOSEARCH` before cluster version 9.
-pub(crate) const FORMER_SEARCH: &[Argument] = &search_arguments(FROM, FORMER_BY);
-
-/// The arguments of `GEOSEARCHSTORE` before cluster version 9.
-pub(crate) const FORMER_SEARCH_STORE: &[Argument] = &search_store_arguments(FROM, FORMER_BY);
+const SEARCH_ARGUMENTS: &[Argument] =
+    &[KEY, optional(FROM), BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH];
+const SEARCH_STORE_ARGUMENTS: &[Argument] = &[
+    argument("destination", Kind::Key),
+    argument("source", Kind::Key),
+    optional(FROM),
+    BY,
+    ORDER,
+    COUNT,
+    optional(word("storedist", "STOREDIST")),
+];
 
 const fn without_store(arguments: &[Argument]) -> &[Argument] {
     arguments.split_at(arguments.len() - 2).0
@@ -147,7 +142,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     )
     .summary("Returns the members within a circle, a box or a polygon.")
     .since("6.2.0")
-    .arguments(&search_arguments(optional(FROM), BY)),
+    .arguments(SEARCH_ARGUMENTS),
     row(
         "geosearchstore",
         -8,
@@ -157,7 +152,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .summary("Stores the members within a circle, a box or a polygon under another key.")
     .key_specs(&[KeySpec::one(1, Overwrite), KeySpec::one(2, Read)])
     .since("6.2.0")
-    .arguments(&search_store_arguments(optional(FROM), BY))
+    .arguments(SEARCH_STORE_ARGUMENTS)
     .options_version(|args| {
         let is_new = args.from(3).any(|word| is(word, "BYPOLYGON"));
         if is_new { RELEASE_0_1_3 } else { STREAMS }

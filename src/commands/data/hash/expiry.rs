@@ -47,9 +47,6 @@ const SET_LIFETIME: Argument = lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]);
 const SET_FIELDS: Argument =
     token("FIELDS", "fields", Kind::Block(&[NUMFIELDS, FIELDS_AND_VALUES]));
 
-/// The arguments of `HSETEX` before cluster version 9.
-pub(crate) const FORMER_HSETEX: &[Argument] = &[KEY, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS];
-
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("hexpire", -6, Handler::Write(hexpire), UPDATE)
         .summary("Sets the TTL of hash fields in seconds.")

@@ -23,7 +23,7 @@ use kvorum_collections::Kind;
 use kvorum_collections::stream::{Entry, Group, NAME_BYTES_MAX, Stream, StreamId};
 use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
-pub(crate) use rows::{FORMER_XADD, FORMER_XREAD, FORMER_XREADGROUP, ROWS};
+pub(crate) use rows::ROWS;
 
 use super::collection;
 use super::collection::put_element;

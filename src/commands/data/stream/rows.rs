@@ -145,12 +145,6 @@ const MAXSIZE: Argument = optional(token("MAXSIZE", "maxsize", Kind::Integer));
 const CLAIM: Argument = optional(token("CLAIM", "min-idle-time", Kind::Integer));
 const NOACK: Argument = optional(word("noack", "NOACK"));
 
-// The arguments before cluster version 11.
-pub(crate) const FORMER_XADD: &[Argument] =
-    &[KEY, NOMKSTREAM, REFERENCES, optional(TRIM), NEW_ID, many(FIELD)];
-pub(crate) const FORMER_XREAD: &[Argument] = &[COUNT, BLOCK, SOURCES];
-pub(crate) const FORMER_XREADGROUP: &[Argument] = &[READER, COUNT, BLOCK, NOACK, SOURCES];
-
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("xadd", -5, Handler::Write(entries::xadd), ADD)
         .needs_part(parts::of_xadd)

@@ -50,12 +50,7 @@ const OPERATIONS: &[Argument] = &[
     word("diff", "DIFF"), word("diff1", "DIFF1"), word("andor", "ANDOR"), word("one", "ONE"),
 ];
 
-/// The arguments of `BITOP` before cluster version 9.
-pub(crate) const FORMER_BITOP: &[Argument] = &bitop_arguments(OPERATIONS.split_at(4).0);
-
-const fn bitop_arguments(operations: &'static [Argument]) -> [Argument; 3] {
-    [argument("operation", Kind::OneOf(operations)), argument("destkey", Kind::Key), many(KEY)]
-}
+const OPERATION: Argument = argument("operation", Kind::OneOf(OPERATIONS));
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     row("setbit", 4, Handler::Write(setbit), WRITE_BITS)
@@ -89,7 +84,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .key_specs(&[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)])
         .since("2.6.0")
         .complexity("O(N) where N is the length of the longest value")
-        .arguments(&bitop_arguments(OPERATIONS))
+        .arguments(&[OPERATION, argument("destkey", Kind::Key), many(KEY)])
         .options_version(|args| match Operation::named(args.get(1)) {
             Some(operation) if operation.is_from_redis_8() => RELEASE_0_1_3,
             _ => COMMANDS,

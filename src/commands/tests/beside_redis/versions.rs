@@ -282,6 +282,36 @@ fn released_versions_describe_commands_and_permissions_unchanged() {
     assert_eq!(digests, ["f990846031da8dae", "a2f9d92562197f57", "e5dff896f46f80cb"]);
 }
 
+/// The digests were taken from release 0.1.5, at the versions 6 to 11.
+#[test]
+fn the_documentation_of_stored_scripts_is_unchanged() {
+    let digests = Vec::from_iter((STREAMS..=RELEASE_0_1_5).map(|version| {
+        xxhash_rust::xxh3::xxh3_64(in_script(version, None, "COMMAND DOCS").as_bytes())
+    }));
+    let expected = [
+        0x7c57_13b4_475b_b2c2,
+        0xdc6c_3af5_a7ac_f254,
+        0x537a_b9db_37ed_886e,
+        0xae81_e43d_4367_321b,
+        0x27fb_d276_9ed1_fa66,
+        0x36d6_a4f1_7c03_b037,
+    ];
+    assert_eq!(digests, expected);
+}
+
+#[test]
+fn scripts_get_no_documentation_from_version_12() {
+    assert_eq!(in_script(NEWEST, None, "COMMAND DOCS get"), "%0\r\n");
+    assert!(alone(NEWEST, "COMMAND DOCS get").contains("summary"));
+    assert_eq!(in_script(NEWEST, None, "OBJECT HELP"), "*0\r\n");
+    for name in listed(NEWEST).iter().filter(|name| name.ends_with("|help")) {
+        let call = name.replace('|', " ");
+        let reply = in_script(NEWEST, None, &call);
+        assert!(reply == "*0\r\n" || reply.contains("not allowed from script"), "{name}");
+    }
+    assert!(in_script(RELEASE_0_1_5, None, "OBJECT HELP").contains("Subcommands are"));
+}
+
 #[test]
 fn the_options_of_version_9_are_not_described_before() {
     let docs = |version| alone(version, "COMMAND DOCS bitop geosearch geosearchstore hsetex");
