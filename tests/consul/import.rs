@@ -68,6 +68,16 @@ fn an_incomplete_response_imports_nothing() {
     }
 }
 
+#[test]
+fn a_skipped_node_needs_a_flag() {
+    let failed = json!({ "Node": "dead", "Address": "127.0.0.2",
+        "Check": { "CheckID": "serfHealth", "Status": "critical" } });
+    let ((_source, theirs), (target, _)) = (node(&[]), node(&[]));
+    theirs.put("catalog/register", failed);
+    import(&target, &theirs.address, 1, &["failed nodes", "--skip-unsupported"]);
+    import(&target, &format!("{} --skip-unsupported", theirs.address), 0, &["failed nodes"]);
+}
+
 mod programs {
     use super::*;
 

@@ -325,6 +325,7 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),
         memory_max: config.memory_bytes_max,
+        physical_bytes: settings.physical_share(),
         evict: settings.eviction_policy(),
         history_bytes: config.history_bytes,
         history_ms: config.history_ms,
@@ -386,7 +387,7 @@ impl Credentials {
         let machine_password = machine.transpose().map_err(ServeError::Secret)?;
         let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
         let cluster_secret = secret.map_err(ServeError::Secret)?;
-        let mut certificates = Certificates::new(config);
+        let mut certificates = Certificates::new(settings);
         let tls = certificates.as_mut().map(Certificates::load).transpose();
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
         let password = match &config.password_file {
