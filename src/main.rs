@@ -1,12 +1,12 @@
-//! The `kvorum` binary: see [`kvorum::cli`].
+//! The `kvorum` binary: see [`kvorum_cli`].
 
 use std::process::ExitCode;
 
-use kvorum::allocator::Allocator;
+use kvorum_server::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    kvorum::cli::main()
+    kvorum_cli::main()
 }

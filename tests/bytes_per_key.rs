@@ -1,7 +1,7 @@
 //! Memory per key with the server's allocator, at one million keys. `docs/benchmarks.md` gives the
 //! figure for ten million, which `cargo bench --bench core -- --grow` measures.
 
-use kvorum::core::state::store::Store;
+use kvorum_core::state::store::Store;
 use kvorum_protocol::LogIndex;
 
 #[global_allocator]

@@ -3,6 +3,8 @@
 //! A listing has one line per item: `PUBLIC_PATH: DECLARATION`. The `public-api` crate renders the
 //! declarations. It does not show which additions break users, so a type or trait that is closed
 //! to additions has one more line: `PUBLIC_PATH: exhaustive MEMBER...`.
+//!
+//! Unlike `cargo-semver-checks`, it follows re-exports from other crates, such as `Quorum`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::{env, fs, process};
@@ -18,14 +20,13 @@ const UNSTABLE: [&str; 2] = ["core::Freeze for", "core::UnsafeUnpin for"];
 fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["list", directory, crates @ ..] => {
+        ["list", directory, name] => {
             let mut lister = Lister { directory, crates: HashMap::new() };
-            let lines = crates.iter().flat_map(|name| lister.list(name).lines.clone());
-            let lines: BTreeSet<String> = lines.collect();
+            let lines = BTreeSet::from_iter(&lister.list(name).lines);
             lines.iter().for_each(|line| println!("{line}"));
         }
         ["breaks", old, new] => breaks(&read(old), &read(new)).for_each(|line| println!("{line}")),
-        _ => fail("expected `list JSON_DIRECTORY CRATE...` or `breaks OLD_LISTING NEW_LISTING`"),
+        _ => fail("expected `list JSON_DIRECTORY CRATE` or `breaks OLD_LISTING NEW_LISTING`"),
     }
 }
 

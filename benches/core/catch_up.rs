@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum::core::{Fetch, Node, NodeConfig, Output, Record, Recovery};
-use kvorum::disk::{Disk, FileDisk};
-use kvorum::server::{Fetched, LogReader};
-use kvorum::wal::{self, Identity, WalConfig};
+use kvorum_core::{Fetch, Node, NodeConfig, Output, Record, Recovery};
 use kvorum_protocol::{
     Batch, BatchBuilder, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
+use kvorum_server::{Fetched, LogReader};
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::wal::{self, Identity, WalConfig};
 use mio::{Events, Poll, Token, Waker};
 
 use super::{NOW, VALUE, commit, numbered};

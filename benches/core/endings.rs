@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum::core::{Now, Options, WriteOutcome};
+use kvorum_core::{Now, Options, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 
@@ -20,7 +20,7 @@ const QUIET_TURNS: u32 = 4000;
 
 /// Lets `keys` keys expire, and prints how long their removal takes.
 pub fn run(keys: u64, steps: &mut Steps) {
-    kvorum::allocator::start();
+    kvorum_server::allocator::start();
     let (mut node, mut out) = leader();
     let (staying, mut call) = (node.store().len(), Vec::new());
     let first_ms = NOW.wall_ms + u64::try_from((TURN * QUIET_TURNS).as_millis()).unwrap();

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
-use kvorum::core::state::store::Store;
+use kvorum_core::state::store::Store;
 use kvorum_protocol::LogIndex;
 
 use super::pauses::Steps;
@@ -12,7 +12,7 @@ use super::{VALUE, numbered};
 /// Inserts `keys` keys of 16 bytes with values of 100, and prints the cost.
 pub fn run(keys: u64, steps: &mut Steps) {
     let resident_before = resident_bytes();
-    kvorum::allocator::start();
+    kvorum_server::allocator::start();
     let (mut store, mut times) = (Store::new(1), histogram());
     let mut last = Instant::now();
     for number in 0..keys {

@@ -21,8 +21,8 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
-use kvorum::core::state::store::Store;
-use kvorum::core::{
+use kvorum_core::state::store::Store;
+use kvorum_core::{
     Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, Recovery, ReplyTo,
     WriteOutcome,
 };
@@ -32,7 +32,7 @@ use kvorum_protocol::{
 
 /// That of the server.
 #[global_allocator]
-static ALLOCATOR: kvorum::allocator::Allocator = kvorum::allocator::Allocator;
+static ALLOCATOR: kvorum_server::allocator::Allocator = kvorum_server::allocator::Allocator;
 
 /// More than the caches hold, as on a server.
 const KEYS: u64 = 1_000_000;

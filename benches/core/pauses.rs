@@ -6,7 +6,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvorum::bench::median;
+use kvorum_bench::median;
 
 const RUNS: usize = 7;
 

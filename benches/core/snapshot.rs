@@ -8,14 +8,14 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use kvorum::core::state::State;
-use kvorum::core::state::outcome::{Applied, ApplyResult};
-use kvorum::core::state::sessions::Sessions;
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
-use kvorum::disk::FileDisk;
-use kvorum::snapshot::{self, SnapshotInfo, SnapshotWriter};
+use kvorum_core::state::State;
+use kvorum_core::state::outcome::{Applied, ApplyResult};
+use kvorum_core::state::sessions::Sessions;
+use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSIONS_MAX};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList, NodeId, SessionSequence, Term};
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot::{self, SnapshotInfo, SnapshotWriter};
 use rustix::fs::{Advice, fadvise};
 
 use super::grow::histogram;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-pub use kvorum::bench::median;
+pub use kvorum_bench::median;
 
 /// The ratios of adjacent runs. The machine's speed drifts from second to second, and a ratio of
 /// two medians would compare runs that are far apart.

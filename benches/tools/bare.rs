@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
-use kvorum::storage::GROUP_BYTES_MAX;
+use kvorum_storage::GROUP_BYTES_MAX;
+use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
 use memmap2::{Advice, MmapMut};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};

@@ -9,9 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser as _;
-use kvorum::bench::median;
-use kvorum::disk::AlignedBuffer;
-use kvorum::storage::GROUP_BYTES_MAX;
+use kvorum_bench::median;
+use kvorum_storage::GROUP_BYTES_MAX;
+use kvorum_storage::disk::AlignedBuffer;
 
 use bare::{Writer, overwriting};
 

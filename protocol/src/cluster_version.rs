@@ -71,7 +71,6 @@ macro_rules! rules {
         /// `Rules::of(version).has_arrays` compiles to one comparison, so store and pass the
         /// version rather than its rules.
         #[derive(Clone, Copy, Debug)]
-        #[non_exhaustive]
         pub struct Rules {
             version: u16,
             $($($(#[$doc])+ pub $rule: bool,)+)+

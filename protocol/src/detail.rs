@@ -11,7 +11,6 @@ use crate::ErrorCode;
 
 /// The reason for a failure, where the error code is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Detail {
     /// The server's release does not have the command.
     UnknownCommand,

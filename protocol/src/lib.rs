@@ -1,5 +1,7 @@
 //! kvorum's wire and log formats, as pure functions over bytes: no I/O, clock or global state.
 //!
+//! Internal crate, no stable API, except for the types that `kvorum-client` exports.
+//!
 //! Reading order: [`types`] and [`limits`]; [`command`], [`membership`] and [`batch`] for the log;
 //! [`request`] and [`response`]; then the three client protocols, which decode and encode those
 //! same requests and responses: [`binary`], [`text`] and [`resp`]. The [`catalog`] has what these
@@ -12,7 +14,6 @@ pub mod catalog;
 pub mod cluster_mark;
 pub mod cluster_version;
 pub mod command;
-#[doc(hidden)]
 pub mod detail;
 pub mod duration;
 pub mod error;

@@ -189,14 +189,6 @@ pub const SEARCH_FIELDS_MAX: usize = 1024;
 /// The elements of a vector.
 pub const VECTOR_DIMENSIONS_MAX: usize = 32_768;
 
-/// The size of the fields that an index read from one document, up to release 0.1.5.
-#[deprecated = "an index reads documents of any size"]
-pub const INDEXED_BYTES_MAX: usize = 4 << 20;
-
-/// The words, stems, tags, numbers and vectors in those fields.
-#[deprecated = "an index reads documents of any size"]
-pub const INDEXED_VALUES_MAX: usize = 1 << 18;
-
 /// The size of a search command, and of its query with each use of a parameter.
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 

@@ -24,18 +24,20 @@ pub enum Class {
     Evicted = 1 << 7,
     /// Stream events.
     Stream = 1 << 8,
+    /// Events of JSON documents and Bloom filters, which are modules in Redis.
+    Module = 1 << 9,
     /// A key was created.
     New = 1 << 10,
+    /// Array events.
+    Array = 1 << 14,
 }
 
 /// The letter of each bit. `A` stands for the first ten, which imply `a`.
 const LETTERS: &[u8; 15] = b"g$lshzxetdnKEma";
 
 const ALL: u16 = (1 << 10) - 1;
-const MODULES: u16 = 1 << 9;
 const BY_KEY: u16 = 1 << 11;
 const BY_EVENT: u16 = 1 << 12;
-const ARRAYS: u16 = 1 << 14;
 
 /// Some of the classes, and whether they are published by key (`K`), by event (`E`) or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,13 +47,11 @@ impl Notices {
     /// Parses the flag letters. Returns `None` for an unknown letter.
     #[must_use]
     pub fn read(letters: &[u8]) -> Option<Notices> {
-        letters.iter().try_fold(Notices(0), |Notices(bits), letter| match letter {
-            b'A' => Some(Notices(bits | ALL)),
-            letter => {
-                let at = LETTERS.iter().position(|known| known == letter)?;
-                Some(Notices(bits | 1 << at))
-            }
-        })
+        let bits = letters.iter().try_fold(0, |bits, letter| match letter {
+            b'A' => Some(bits | ALL),
+            letter => Some(bits | 1 << LETTERS.iter().position(|known| known == letter)?),
+        })?;
+        Some(Notices(if bits & ALL == ALL { bits | Class::Array as u16 } else { bits }))
     }
 
     /// Returns whether events of this class are published.
@@ -59,18 +59,6 @@ impl Notices {
     #[must_use]
     pub fn have(self, class: Class) -> bool {
         self.0 & class as u16 != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
-    }
-
-    /// Returns whether the events of arrays are published. They have no [`Class`].
-    #[must_use]
-    pub fn have_arrays(self) -> bool {
-        (self.0 & ARRAYS != 0 || self.0 & ALL == ALL) && self.0 & (BY_KEY | BY_EVENT) != 0
-    }
-
-    /// Returns whether the events of JSON documents are published. They have no [`Class`].
-    #[must_use]
-    pub fn have_modules(self) -> bool {
-        self.0 & MODULES != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
     }
 
     /// Whether `__keyspace@0__:key` gets the name of the event.
@@ -92,7 +80,7 @@ impl fmt::Display for Notices {
         if rest & ALL == ALL {
             f.write_str("A")?;
             // As in Redis, `n` stays in effect but is not printed with `A`.
-            rest &= !(ALL | ARRAYS | Class::New as u16);
+            rest &= !(ALL | Class::Array as u16 | Class::New as u16);
         }
         let mut set = LETTERS.iter().enumerate().filter(|(at, _)| rest & 1 << at != 0);
         set.try_for_each(|(_, letter)| write!(f, "{}", char::from(*letter)))
@@ -128,5 +116,7 @@ mod tests {
         let has = |letters: &[u8], class| Notices::read(letters).unwrap().have(class);
         assert!(has(b"Kx", Class::Expired) && has(b"EAn", Class::New) && has(b"E$", Class::String));
         assert!(!has(b"A", Class::Generic) && !has(b"KEA", Class::New));
+        assert!(has(b"Ka", Class::Array) && has(b"KA", Class::Array) && has(b"Kd", Class::Module));
+        assert!(has(b"Kg$lshzxetd", Class::Array) && !has(b"Kg$lshzxet", Class::Array));
     }
 }

@@ -51,7 +51,7 @@ use kvorum_protocol::cluster_version;
 use access::AccessFlags;
 use error::Error;
 use kvorum_bench as bench;
-use kvorum_config::{SettingFlags, redacted};
+use kvorum_config::{ServeFlags, redacted};
 use kvorum_server::{self as server, Tone};
 use servers::ClientError;
 use usage::examples;
@@ -71,7 +71,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 #[command(mut_args = |flag| flag.hide(true))]
 struct Cli {
     #[command(flatten)]
-    serve: SettingFlags,
+    serve: ServeFlags,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -95,7 +95,7 @@ enum Command {
         "serve --data /var/lib/kvorum --memory-max 4GiB",
         "serve --config kvorum.toml",
     ]))]
-    Serve(Box<SettingFlags>),
+    Serve(Box<ServeFlags>),
     /// Print the value of a key
     ///
     /// Prints the value unchanged, followed by a newline. If the key does not exist, prints

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use kvorum_client::{Cause, Client, Options};
 use kvorum_config::{
-    CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, SettingFlags, Settings,
+    CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, ServeFlags,
     default_password_variable,
 };
 use kvorum_machine::directory::check_no_machine;
 use kvorum_machine::serve as machine;
 use kvorum_protocol::MembersLine;
-use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
+use kvorum_server::{LogStyle, ServeError, serve, start_log};
 
 use crate::Error;
 use crate::access::{PASSWORD, PASSWORD_FILE, access_of_node};
@@ -21,30 +21,30 @@ use crate::servers::ClientError;
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn run(flags: &SettingFlags) -> Result<(), Error> {
-    let raw = RawConfig::gather_all(flags, std::env::vars_os())?;
+pub(super) fn run(flags: &ServeFlags) -> Result<(), Error> {
+    let raw = RawConfig::gather(flags, std::env::vars_os())?;
     let limits = CgroupLimits::read();
     if let Some(settings) = MachineSettings::new(&raw, limits)? {
         begin_log(flags, &settings.base)?;
         return Ok(machine::run(settings)?);
     }
-    let settings = Settings::new(&raw, limits)?;
-    begin_log(flags, &settings.base)?;
-    let access = match &settings.supervised {
-        Some(supervised) => machine::become_member(&settings.base, supervised)?,
+    let config = Config::new(&raw)?.within(&raw, limits);
+    begin_log(flags, &config)?;
+    let access = match &config.supervised {
+        Some(supervised) => machine::become_member(&config, supervised)?,
         None => {
-            check_no_machine(&settings.base.data)?;
-            access_of_node(&settings.base).map_err(ClientError::from)?
+            check_no_machine(&config.data)?;
+            access_of_node(&config).map_err(ClientError::from)?
         }
     };
-    let is_supervised = settings.supervised.is_some();
-    match serve_with(settings, &|servers| ask_members(servers, &access)) {
+    let is_supervised = config.supervised.is_some();
+    match serve(&config, &|servers| ask_members(servers, &access)) {
         Err(ServeError::Removed { .. }) if is_supervised => Err(Error::Exited(machine::REMOVED)),
         result => Ok(result?),
     }
 }
 
-fn begin_log(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
+fn begin_log(flags: &ServeFlags, config: &Config) -> Result<(), Error> {
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
@@ -52,11 +52,11 @@ fn begin_log(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
 }
 
 /// Reports the variables that are meant for client commands, or may be.
-fn check_password_variables(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
+fn check_password_variables(flags: &ServeFlags, config: &Config) -> Result<(), Error> {
     let is_set = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty());
     let source = match &config.password_file {
         Some(_) => {
-            (flags.base.password_file.is_none() && is_set(PASSWORD_FILE)).then_some(PASSWORD_FILE)
+            (flags.password_file.is_none() && is_set(PASSWORD_FILE)).then_some(PASSWORD_FILE)
         }
         None => default_password_variable().filter(|_| config.join.is_empty()).map(|_| PASSWORD),
     };

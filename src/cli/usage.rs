@@ -290,9 +290,9 @@ mod tests {
     #[test]
     fn the_word_serve_may_be_left_out() {
         let cli = parse(words("--tls required --password-file get --listen a:1")).unwrap();
-        assert_eq!(cli.serve.base.listen.as_deref(), Some("a:1"));
-        assert_eq!(cli.serve.base.password_file.as_deref(), Some("get"));
-        assert_eq!(cli.serve.base.tls.as_deref(), Some("required"));
+        assert_eq!(cli.serve.listen.as_deref(), Some("a:1"));
+        assert_eq!(cli.serve.password_file.as_deref(), Some("get"));
+        assert_eq!(cli.serve.tls.as_deref(), Some("required"));
         assert!(cli.command.is_none());
         assert!(parse(words("--listen a:1 get k")).is_err());
     }

@@ -73,7 +73,7 @@
 //!   must restart.
 //! - **Calls are routed by slot** in a sharded store, and keep these guarantees while slots move.
 //!   The keys of one call must then be in one slot. A single cluster gets no extra request.
-//! - **Connections are pooled.** Threads share them ([`pool`]), at most
+//! - **Connections are pooled.** Threads share them, at most
 //!   [`Options::connections_max`] per server.
 //!
 //! # Pops
@@ -118,8 +118,8 @@
 //!
 //! - `socket` is a TCP connection with optional TLS, and `greeting` its handshake.
 //! - `liveness` decides when a silent server counts as dead.
-//! - [`route`] selects servers and decides on retries, without I/O.
-//! - [`pool`] holds the connections to one server.
+//! - `route` selects servers and decides on retries, without I/O.
+//! - `pool` holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
 //! - `cluster::store` has one `cluster` for each group of a sharded store, and `calls` routes among
 //!   them.
@@ -150,9 +150,11 @@ mod liveness;
 mod lock;
 mod options;
 pub mod pipeline;
-pub mod pool;
+mod pool;
 mod probe;
+mod read_from;
 mod reply;
+#[doc(hidden)]
 pub mod route;
 mod scan;
 mod script;
@@ -183,8 +185,8 @@ pub use options::{CallOptions, Options, SetOptions};
 pub use pipeline::{Outcome, Pipeline, PipelineOptions, Ticket};
 #[doc(hidden)]
 pub use probe::Probe;
+pub use read_from::ReadFrom;
 pub use reply::Reply;
-pub use route::ReadFrom;
 pub use scan::Scan;
 pub use script::Script;
 #[doc(hidden)]

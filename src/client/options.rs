@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, Quorum};
 
 use super::access::{Login, Tls};
-use super::route::ReadFrom;
+use super::read_from::ReadFrom;
 
 /// Longer timeouts are clamped to this, which is effectively unlimited.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);

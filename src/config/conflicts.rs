@@ -3,7 +3,7 @@
 use kvorum_bucket::Address;
 
 use crate::error::{ConfigError, Conflict};
-use crate::{Config, LISTEN_DEFAULT, RawConfig, TlsMode, given, value};
+use crate::{Config, LISTEN_DEFAULT, RawConfig, TlsMode, value};
 
 impl Config {
     pub(crate) fn check(&self, raw: &RawConfig) -> Result<(), ConfigError> {
@@ -72,9 +72,7 @@ impl Config {
     fn check_additional_ports(&self, listen: &str, raw: &RawConfig) -> Result<(), ConfigError> {
         let [cluster, sentinel, etcd] = [&self.cluster_port, &self.sentinel_port, &self.etcd_port]
             .map(|port| port.as_ref().map(|port| port.listen.as_str()));
-        let memcached = given(raw, "memcached_listen", value::address)?;
-        let consul = given(raw, "consul_listen", value::address)?;
-        let dns = given(raw, "dns_listen", value::address)?;
+        let memcached = self.memcached.as_ref().map(|port| port.listen.as_str());
         let mut used = vec![Some(listen), self.peer_listen.as_deref()];
         for (key, purpose, address) in [
             ("resp_listen", "RESP", self.resp_listen.as_deref()),
@@ -82,9 +80,9 @@ impl Config {
             ("console_listen", "the console", self.console_listen.as_deref()),
             ("sentinel_listen", "Sentinel clients", sentinel),
             ("etcd_listen", "etcd clients", etcd),
-            ("memcached_listen", "Memcached clients", memcached.as_deref()),
-            ("consul_listen", "Consul clients", consul.as_deref()),
-            ("dns_listen", "DNS", dns.as_deref()),
+            ("memcached_listen", "Memcached clients", memcached),
+            ("consul_listen", "Consul clients", self.consul.listen.as_deref()),
+            ("dns_listen", "DNS", self.consul.dns_listen.as_deref()),
             ("cluster_listen", "cluster clients", cluster.filter(|cluster| *cluster != listen)),
         ] {
             if let Some(address) = address.filter(|address| !address.ends_with(":0"))

@@ -34,17 +34,6 @@ const VALUE_COPIES: u64 = 8;
 /// headroom than this, the allocator does without them.
 const ROOMY_BYTES: u64 = 512 * MIB;
 
-/// The inputs of the plan that [`Config`] does not have.
-#[derive(Clone, Copy)]
-pub struct Footprint {
-    /// The number of processes that share the limits.
-    pub members: u32,
-    /// `--resident-max`.
-    pub resident_max: Option<usize>,
-}
-
-const SINGLE: Footprint = Footprint { members: 1, resident_max: None };
-
 fn host_bytes() -> u64 {
     let system = rustix::system::sysinfo();
     (u128::from(system.totalram) * u128::from(system.mem_unit)).try_into().unwrap_or(u64::MAX)
@@ -52,25 +41,19 @@ fn host_bytes() -> u64 {
 
 impl Config {
     /// Returns the memory of the container or the host, whichever is less.
-    #[doc(hidden)]
     pub fn physical_bytes(&self) -> u64 {
         host_bytes().min(self.container_bytes.unwrap_or(u64::MAX))
     }
 
-    /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
-    #[must_use]
-    pub fn within(self, raw: &RawConfig, limits: CgroupLimits) -> Config {
-        self.shared_by(SINGLE, raw, limits)
+    /// Returns this process's share of that memory.
+    pub fn physical_share(&self) -> u64 {
+        self.physical_bytes() / u64::from(self.processes)
     }
 
-    /// Like `within`, for one of a machine's members, which also divide `--history-bytes` and
-    /// `--client-output-max`.
-    pub(super) fn shared_by(
-        mut self,
-        footprint: Footprint,
-        raw: &RawConfig,
-        limits: CgroupLimits,
-    ) -> Config {
+    /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
+    /// A machine's members also divide `--history-bytes` and `--client-output-max`.
+    #[must_use]
+    pub fn within(mut self, raw: &RawConfig, limits: CgroupLimits) -> Config {
         self.container_bytes = limits.memory_bytes;
         if limits.has_cpu_quota {
             // Polling would use up the quota, and the kernel would then pause the whole node.
@@ -79,7 +62,7 @@ impl Config {
         let lower = |bytes: &mut usize, max: u64| {
             *bytes = usize::try_from(max).map_or(*bytes, |max| max.min(*bytes));
         };
-        let headroom = self.headroom(footprint);
+        let headroom = self.headroom();
         if let Some(headroom) = headroom.filter(|_| raw.get("value_bytes_max").is_none()) {
             let fitting = headroom / self.value_copies() / MIB * MIB;
             lower(&mut self.limits.value_bytes_max, fitting.max(VALUE_BYTES_ORDINARY as u64));
@@ -89,7 +72,7 @@ impl Config {
         for (bytes, min) in
             [(&mut self.history_bytes, MIB), (&mut self.client_output_bytes_max, transfer_min / 2)]
         {
-            let part = *bytes as u64 / u64::from(footprint.members);
+            let part = *bytes as u64 / u64::from(self.processes);
             lower(bytes, part.max(min));
         }
         let Some(headroom) = headroom else { return self };
@@ -106,42 +89,28 @@ impl Config {
     }
 
     /// Returns the most data in memory, the flag that sets it, and its overhead in each member.
-    fn data_limit(&self, footprint: Footprint) -> Option<(u64, &'static str, u64)> {
-        let resident =
-            footprint.resident_max.map(|it| (it as u64, "--resident-max", TIERING_BYTES));
+    fn data_limit(&self) -> Option<(u64, &'static str, u64)> {
+        let resident = self.resident_max.map(|it| (it as u64, "--resident-max", TIERING_BYTES));
         let all = self.memory_bytes_max.map(|it| (it, "--memory-max", 0));
         all.into_iter().chain(resident).min_by_key(|it| it.0)
     }
 
     /// Data without a limit is assumed to take half of the container.
-    fn headroom(&self, footprint: Footprint) -> Option<u64> {
+    fn headroom(&self) -> Option<u64> {
         let limit = self.container_bytes?;
-        let (data, overhead) = self.data_limit(footprint).map_or((limit / 2, 0), |it| (it.0, it.2));
-        Some((limit.saturating_sub(data) / u64::from(footprint.members)).saturating_sub(overhead))
+        let (data, overhead) = self.data_limit().map_or((limit / 2, 0), |it| (it.0, it.2));
+        Some((limit.saturating_sub(data) / u64::from(self.processes)).saturating_sub(overhead))
     }
 
     /// Returns whether the allocator has to save memory rather than time.
     #[must_use]
     pub fn is_memory_tight(&self) -> bool {
-        self.is_tight_for(SINGLE)
-    }
-
-    #[doc(hidden)]
-    pub fn is_tight_for(&self, footprint: Footprint) -> bool {
-        self.headroom(footprint).is_some_and(|headroom| headroom < ROOMY_BYTES)
-    }
-
-    /// Returns a log line about the memory that the node needs, if it runs under a limit. The line
-    /// is a warning if the node does not fit.
-    #[must_use]
-    pub fn memory_plan(&self) -> Option<(log::Level, String)> {
-        self.plan_for(SINGLE)
+        self.headroom().is_some_and(|headroom| headroom < ROOMY_BYTES)
     }
 
     /// Logs the plan, and warns if the two limits of the data seem to be confused.
-    #[doc(hidden)]
-    pub fn log_plan(&self, footprint: Footprint) {
-        if let Some((resident, all)) = footprint.resident_max.zip(self.memory_bytes_max)
+    pub fn log_memory_plan(&self) {
+        if let Some((resident, all)) = self.resident_max.zip(self.memory_bytes_max)
             && resident as u64 >= all
         {
             log::warn!(
@@ -150,17 +119,17 @@ impl Config {
             );
         }
         let host_bytes = host_bytes();
-        if footprint.resident_max.is_some_and(|it| it as u64 > host_bytes) {
+        if self.resident_max.is_some_and(|it| it as u64 > host_bytes) {
             log::warn!(
                 "--resident-max exceeds this host's memory of {} MiB, so the kernel may kill the \
                  node before any value is cold; lower it",
                 host_bytes >> 20
             );
         }
-        self.plan_for(footprint).inspect(|(level, plan)| log::log!(*level, "{plan}"));
+        self.memory_plan().inspect(|(level, plan)| log::log!(*level, "{plan}"));
         let value_bytes = self.limits.value_bytes_max as u64;
         let copies = self.value_copies();
-        if self.headroom(footprint).is_some_and(|it| it < copies * VALUE_BYTES_MAX as u64) {
+        if self.headroom().is_some_and(|it| it < copies * VALUE_BYTES_MAX as u64) {
             log::info!(
                 "--value-bytes-max is {value_bytes} bytes; a write needs up to {copies} \
                  times its size beyond --memory-max, which limits the default in this container"
@@ -175,9 +144,11 @@ impl Config {
         VALUE_COPIES << u8::from(has_peers)
     }
 
-    fn plan_for(&self, footprint: Footprint) -> Option<(log::Level, String)> {
-        let (limit, members) = (self.container_bytes?, footprint.members);
-        let data = self.data_limit(footprint);
+    /// Returns a log line about the memory that the node needs, if it runs under a limit. The line
+    /// is a warning if the node does not fit.
+    fn memory_plan(&self) -> Option<(log::Level, String)> {
+        let (limit, members) = (self.container_bytes?, self.processes);
+        let data = self.data_limit();
         let base = BASE_BYTES + data.map_or(0, |(.., overhead)| overhead);
         // The history and the log cache share their batches.
         let fixed = base.saturating_add(self.history_bytes.max(self.log_cache_bytes) as u64);
@@ -209,7 +180,7 @@ impl Config {
             true => (log::Level::Info, line),
             false => {
                 let remedy =
-                    if footprint.resident_max.is_some() && fits * MIB < RESIDENT_BYTES_MIN as u64 {
+                    if self.resident_max.is_some() && fits * MIB < RESIDENT_BYTES_MIN as u64 {
                         "raise the limit".to_owned()
                     } else {
                         format!("lower {flag} to {fits}mb, or raise the limit")
@@ -389,10 +360,9 @@ mod tests {
     fn the_members_of_a_machine_divide_the_headroom() {
         let raw = RawConfig::gather(&with_data("3gb"), []).unwrap();
         let limits = CgroupLimits { memory_bytes: Some(4096 * MIB), has_cpu_quota: false };
-        let machine = Footprint { members: 8, ..SINGLE };
-        let config = Config::new(&raw).unwrap().shared_by(machine, &raw, limits);
-        assert_eq!((buffers_mib(&config), config.is_tight_for(machine)), ([4, 8, 32, 64], true));
-        let (_, line) = config.plan_for(machine).unwrap();
+        let config = Config { processes: 8, ..Config::new(&raw).unwrap() }.within(&raw, limits);
+        assert_eq!((buffers_mib(&config), config.is_memory_tight()), ([4, 8, 32, 64], true));
+        let (_, line) = config.memory_plan().unwrap();
         assert!(line.contains("8 members needs about 3604 MiB, and up to 768 MiB"), "{line}");
     }
 
@@ -401,8 +371,8 @@ mod tests {
         let raw = RawConfig::gather(&with_data("100gb"), []).unwrap();
         let limits = CgroupLimits { memory_bytes: Some(1024 * MIB), has_cpu_quota: false };
         let plan = |mib: usize| {
-            let node = Footprint { members: 1, resident_max: Some(mib << 20) };
-            Config::new(&raw).unwrap().shared_by(node, &raw, limits).plan_for(node).unwrap()
+            let node = Config { resident_max: Some(mib << 20), ..Config::new(&raw).unwrap() };
+            node.within(&raw, limits).memory_plan().unwrap()
         };
         let (level, line) = plan(2048);
         assert!(level == log::Level::Warn && line.contains("--resident-max to 819mb"), "{line}");

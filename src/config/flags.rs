@@ -6,240 +6,6 @@ use std::path::PathBuf;
 /// one parser.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(about = None, long_about = None)]
-#[non_exhaustive]
-pub struct SettingFlags {
-    /// The flags of release 0.1.2.
-    #[command(flatten)]
-    pub base: ServeFlags,
-
-    /// Keep the cluster version at or below N, so that an upgrade can be undone; 11 allows going
-    /// back to release 0.1.5 [default: none]
-    #[arg(long, value_name = "N", help_heading = "Cluster")]
-    pub hold_cluster_version: Option<String>,
-
-    /// Form a new cluster once a majority of its voters run, instead of all; only for the first
-    /// start [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Cluster")]
-    pub bootstrap_majority: Option<String>,
-
-    /// Let the leader answer linearizable reads without contacting a follower; a failover and a
-    /// start then take about this long; from 30 to 2000, on all voters [default: 0, no lease]
-    #[arg(long, value_name = "MS", help_heading = "Performance")]
-    pub read_lease_ms: Option<String>,
-
-    /// Role that INFO, ROLE and HELLO report on the client port; with `master`, a library that
-    /// checks the role writes through any node [default: actual]
-    #[arg(long, value_name = "actual|master", help_heading = "Network")]
-    pub report_role: Option<String>,
-
-    /// Address for Memcached clients, usually with port 11211 [default: none]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
-    pub memcached_listen: Option<String>,
-
-    /// Database of Memcached's items, which flush_all empties; must match on all nodes [default:
-    /// 15]
-    #[arg(long, value_name = "N", help_heading = "Network")]
-    pub memcached_database: Option<String>,
-
-    /// Address for Consul's HTTP API, usually with port 8500 [default: none]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
-    pub consul_listen: Option<String>,
-
-    /// Address for DNS queries about services, usually with port 8600 [default: none]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
-    pub dns_listen: Option<String>,
-
-    /// Answer the DNS queries of other hosts in protected mode; DNS has no authentication [default:
-    /// false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Consul")]
-    pub dns_anonymous: Option<String>,
-
-    /// Database that Consul's keys share with Redis clients; must match on all nodes [default: one
-    /// of their own, or 0 in a store from before 0.1.6]
-    #[arg(long, value_name = "N", help_heading = "Consul")]
-    pub consul_database: Option<String>,
-
-    /// Name of the datacenter in Consul's API and in DNS; must match on all nodes [default: dc1]
-    #[arg(long, value_name = "NAME", help_heading = "Consul")]
-    pub consul_datacenter: Option<String>,
-
-    /// End a session after its TTL instead of twice that, and allow a
-    /// DeregisterCriticalServiceAfter below one minute; unsafe for Patroni [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Consul")]
-    pub consul_exact_timers: Option<String>,
-
-    /// Networks that health checks may connect to, besides the address that registered them;
-    /// must match on all nodes [default: none]
-    #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
-    pub consul_check_networks: Option<String>,
-
-    /// Let clients of --sentinel-listen find the leader without authentication [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Security")]
-    pub sentinel_anonymous: Option<String>,
-
-    /// Serve clients without a password only over loopback, like Redis's `protected-mode`; `false`
-    /// opens a server without a password to all hosts [default: true]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Security")]
-    pub protected_mode: Option<String>,
-
-    /// Let a client certificate authenticate the user of the same name, without a password
-    /// [default: true]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", help_heading = "Security")]
-    pub tls_cert_login: Option<String>,
-
-    /// The oldest version of TLS that clients may use [default: 1.2]
-    #[arg(long, value_name = "1.2|1.3", help_heading = "Security")]
-    pub tls_min_version: Option<String>,
-
-    /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
-    /// disk, so that the data can grow up to --memory-max [default: none]
-    #[arg(
-        long,
-        value_name = "SIZE",
-        help_heading = "Memory and keys",
-        allow_negative_numbers = true
-    )]
-    pub resident_max: Option<String>,
-
-    /// Least time between uploads of the log to a bucket, from 100ms to 10m [default: 3s]
-    #[arg(long, value_name = "TIME", help_heading = "Consistency and durability")]
-    pub archive_interval: Option<String>,
-
-    /// With --resident-max, let snapshots refer to the cold values instead of copying them; a
-    /// damaged value then needs a peer or a backup [default: auto, with three or more voters]
-    #[arg(long, value_name = "auto|true|false", help_heading = "Memory and keys")]
-    pub incremental_snapshots: Option<String>,
-
-    /// Memory limits and eviction policies of single databases, such as 1=512mb:lru,2=1gb; --evict
-    /// does not apply to these databases [default: none]
-    #[arg(long, value_name = "DB=SIZE:POLICY,...", help_heading = "Memory and keys")]
-    pub database_limits: Option<String>,
-
-    /// Move every value to the disk as soon as possible, for tests
-    #[arg(long, value_name = "true|false", hide = true)]
-    pub spill_everything: Option<String>,
-
-    /// Largest total size of the commands between MULTI and EXEC, at most 256mb [default: 128mb]
-    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
-    pub transaction_bytes_max: Option<String>,
-
-    /// Largest write of an etcd client, at most 32mb, like etcd's --max-request-bytes [default:
-    /// 1536kb]
-    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
-    pub etcd_request_bytes_max: Option<String>,
-
-    /// Most operations in a branch of an etcd transaction, at most 32768, like etcd's --max-txn-ops
-    /// [default: 128]
-    #[arg(long, value_name = "N", help_heading = "Memory and keys")]
-    pub etcd_txn_ops_max: Option<String>,
-
-    /// Number of Raft groups that share the keys, each on a core of its own; it can be raised later
-    /// [default: a single node]
-    ///
-    /// With any setting of this section, the server is a machine that runs members of the groups,
-    /// and --id and --member name machines. Group N uses the client, peer and cluster ports that
-    /// are N - 1 above the configured ones. Several groups need Redis Cluster clients.
-    #[arg(long, value_name = "N", help_heading = "Machines")]
-    pub groups: Option<String>,
-
-    /// Number of voters in each group, each on another machine [default: 3; a single group or an
-    /// adopted cluster keeps a higher number]
-    #[arg(long, value_name = "N", help_heading = "Machines")]
-    pub voters: Option<String>,
-
-    /// Zone of this machine; the voters of each group are spread over the zones [default: none]
-    #[arg(long, value_name = "NAME", help_heading = "Machines")]
-    pub zone: Option<String>,
-
-    /// Preferred zone for the leaders [default: none]
-    #[arg(long, value_name = "NAME", help_heading = "Machines")]
-    pub leader_zone: Option<String>,
-
-    /// Self-repair: replace the members of a machine that alone has been unreachable for this long,
-    /// such as 10m [default: never]
-    #[arg(long, value_name = "TIME", help_heading = "Machines")]
-    pub repair_after: Option<String>,
-
-    /// Kubernetes StatefulSet whose pods are the machines [default: none]
-    ///
-    /// A pod with an empty volume adds or replaces its machine, the machines of deleted replicas
-    /// are removed, and five or more machines have five voters. Needs --advertise, --peer-advertise
-    /// and a service account that may get the StatefulSet, or its URL at a `kubectl proxy`.
-    #[arg(long, value_name = "NAME|URL", help_heading = "Machines")]
-    pub stateful_set: Option<String>,
-
-    /// File with the shared secret that lets the machines manage each other's groups [default:
-    /// --cluster-secret-file]
-    #[arg(long, value_name = "FILE", help_heading = "Security")]
-    pub machine_secret_file: Option<String>,
-
-    /// The group of a member that a machine has started.
-    #[arg(long, value_name = "N", hide = true)]
-    pub machine_group: Option<String>,
-
-    /// The number of members among which a machine divides its buffers.
-    #[arg(long, value_name = "N", hide = true)]
-    pub machine_members: Option<String>,
-
-    /// Whether the machine has adopted a node of a running cluster.
-    #[arg(long, value_name = "BOOL", hide = true)]
-    pub machine_adopted: Option<String>,
-
-    /// The group's peer addresses on the other machines, while the ids there are unknown.
-    #[arg(long, value_name = "ADDRESSES", hide = true)]
-    pub machine_peers: Option<String>,
-}
-
-/// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
-macro_rules! fields {
-    ($flags:expr, $type:ident without $skipped:ident: $($name:ident)*) => {{
-        let $type { $skipped: _, $($name),* } = $flags;
-        [$((stringify!($name), $name.as_slice())),*]
-    }};
-}
-
-impl SettingFlags {
-    /// Returns each setting's name in the file, and the values of its flag.
-    pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
-        let base = fields! { &self.base, ServeFlags without config:
-            id data shutdown_delay listen peer_listen advertise peer_advertise resp_listen
-            unix_socket unix_socket_mode cluster_listen cluster_advertise sentinel_listen
-            sentinel_advertise sentinel_name etcd_listen etcd_advertise http_listen console_listen
-            member learner join cluster_secret_file tls_cert_file tls_key_file tls_ca_cert_file
-            peer_tls require_login password_file tls tls_require_client_cert repair_from_peers
-            trace_peers write_quorum read_quorum quorum_timeout_ms follower_writes spread_leaders
-            fsync busy_poll_us heartbeat_ms election_timeout_ms key_bytes_max value_bytes_max
-            connections_max client_output_max memory_max evict notify_keyspace_events history_bytes
-            history_ms etcd_compaction_retention snapshot_log_percent snapshot_log_bytes_min
-            archive_dir archive_retention log_format log_level audit_log_file audit_reads
-            connections_per_address_max requests_per_second_max memory_per_address_max
-            connections_per_user_max requests_per_second_per_user_max memory_per_user_max
-        };
-        let own = fields! { self, SettingFlags without base:
-            bootstrap_majority hold_cluster_version report_role sentinel_anonymous
-            transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max
-            protected_mode tls_cert_login tls_min_version dns_anonymous
-            groups voters zone leader_zone repair_after
-            machine_secret_file machine_group machine_members machine_adopted machine_peers
-            memcached_listen memcached_database
-            consul_listen dns_listen consul_database consul_datacenter consul_check_networks
-            consul_exact_timers resident_max spill_everything database_limits read_lease_ms
-            incremental_snapshots archive_interval stateful_set
-        };
-        base.into_iter().chain(own).collect()
-    }
-}
-
-/// The flags that `kvorum serve` had in release 0.1.2. A new field would break the programs that
-/// construct this type, so new flags go into [`SettingFlags`].
-#[derive(Clone, Debug, Default, clap::Args)]
-#[command(about = None, long_about = None)]
 pub struct ServeFlags {
     /// TOML file with any of these settings, spelled with `_`; also KVORUM_CONFIG
     #[arg(long, value_name = "FILE", help_heading = "Node")]
@@ -330,6 +96,20 @@ pub struct ServeFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub console_listen: Option<String>,
 
+    /// Role that INFO, ROLE and HELLO report on the client port; with `master`, a library that
+    /// checks the role writes through any node [default: actual]
+    #[arg(long, value_name = "actual|master", help_heading = "Network")]
+    pub report_role: Option<String>,
+
+    /// Address for Memcached clients, usually with port 11211 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub memcached_listen: Option<String>,
+
+    /// Database of Memcached's items, which flush_all empties; must match on all nodes [default:
+    /// 15]
+    #[arg(long, value_name = "N", help_heading = "Network")]
+    pub memcached_database: Option<String>,
+
     /// A voter, such as 1=127.0.0.1:6381/127.0.0.1:7381; repeat it, with the same list on every
     /// node
     #[arg(long, value_name = "ID=CLIENT/PEER", help_heading = "Cluster")]
@@ -360,6 +140,17 @@ pub struct ServeFlags {
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = "Cluster")]
     pub repair_from_peers: Option<String>,
+
+    /// Keep the cluster version at or below N, so that an upgrade can be undone; 11 allows going
+    /// back to release 0.1.5 [default: none]
+    #[arg(long, value_name = "N", help_heading = "Cluster")]
+    pub hold_cluster_version: Option<String>,
+
+    /// Form a new cluster once a majority of its voters run, instead of all; only for the first
+    /// start [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Cluster")]
+    pub bootstrap_majority: Option<String>,
 
     /// W: the number of voters that must store a write before it is acknowledged [default:
     /// majority]
@@ -410,6 +201,10 @@ pub struct ServeFlags {
     #[arg(long, value_name = "TIME", help_heading = "Consistency and durability")]
     pub archive_retention: Option<String>,
 
+    /// Least time between uploads of the log to a bucket, from 100ms to 10m [default: 3s]
+    #[arg(long, value_name = "TIME", help_heading = "Consistency and durability")]
+    pub archive_interval: Option<String>,
+
     /// Require clients to authenticate [default: false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = "Security")]
@@ -456,6 +251,32 @@ pub struct ServeFlags {
           default_missing_value = "true", help_heading = "Security")]
     pub tls_require_client_cert: Option<String>,
 
+    /// Let clients of --sentinel-listen find the leader without authentication [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub sentinel_anonymous: Option<String>,
+
+    /// Serve clients without a password only over loopback, like Redis's `protected-mode`; `false`
+    /// opens a server without a password to all hosts [default: true]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub protected_mode: Option<String>,
+
+    /// Let a client certificate authenticate the user of the same name, without a password
+    /// [default: true]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub tls_cert_login: Option<String>,
+
+    /// The oldest version of TLS that clients may use [default: 1.2]
+    #[arg(long, value_name = "1.2|1.3", help_heading = "Security")]
+    pub tls_min_version: Option<String>,
+
+    /// File with the shared secret that lets the machines manage each other's groups [default:
+    /// --cluster-secret-file]
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub machine_secret_file: Option<String>,
+
     /// Memory limit for keys, values and search indexes, such as 512mb or 4GiB, like Redis's
     /// `maxmemory` [default: none]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
@@ -495,6 +316,40 @@ pub struct ServeFlags {
     /// it at 1 GiB, and off leaves compaction to the clients [default: auto]
     #[arg(long, value_name = "TIME|auto|off", help_heading = "Memory and keys")]
     pub etcd_compaction_retention: Option<String>,
+
+    /// Memory for keys and values on this node, at least 16mb; values that do not fit move to the
+    /// disk, so that the data can grow up to --memory-max [default: none]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        help_heading = "Memory and keys",
+        allow_negative_numbers = true
+    )]
+    pub resident_max: Option<String>,
+
+    /// With --resident-max, let snapshots refer to the cold values instead of copying them; a
+    /// damaged value then needs a peer or a backup [default: auto, with three or more voters]
+    #[arg(long, value_name = "auto|true|false", help_heading = "Memory and keys")]
+    pub incremental_snapshots: Option<String>,
+
+    /// Memory limits and eviction policies of single databases, such as 1=512mb:lru,2=1gb; --evict
+    /// does not apply to these databases [default: none]
+    #[arg(long, value_name = "DB=SIZE:POLICY,...", help_heading = "Memory and keys")]
+    pub database_limits: Option<String>,
+
+    /// Largest total size of the commands between MULTI and EXEC, at most 256mb [default: 128mb]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub transaction_bytes_max: Option<String>,
+
+    /// Largest write of an etcd client, at most 32mb, like etcd's --max-request-bytes [default:
+    /// 1536kb]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub etcd_request_bytes_max: Option<String>,
+
+    /// Most operations in a branch of an etcd transaction, at most 32768, like etcd's --max-txn-ops
+    /// [default: 128]
+    #[arg(long, value_name = "N", help_heading = "Memory and keys")]
+    pub etcd_txn_ops_max: Option<String>,
 
     /// Maximum number of client connections [default: 10000]
     #[arg(long, value_name = "N", help_heading = "Client limits")]
@@ -557,4 +412,134 @@ pub struct ServeFlags {
     /// lowers latency but uses more CPU [default: 500; 0 on one core or under a CPU quota]
     #[arg(long, value_name = "US", help_heading = "Performance")]
     pub busy_poll_us: Option<String>,
+
+    /// Let the leader answer linearizable reads without contacting a follower; a failover and a
+    /// start then take about this long; from 30 to 2000, on all voters [default: 0, no lease]
+    #[arg(long, value_name = "MS", help_heading = "Performance")]
+    pub read_lease_ms: Option<String>,
+
+    /// Address for Consul's HTTP API, usually with port 8500 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
+    pub consul_listen: Option<String>,
+
+    /// Address for DNS queries about services, usually with port 8600 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Consul")]
+    pub dns_listen: Option<String>,
+
+    /// Answer the DNS queries of other hosts in protected mode; DNS has no authentication [default:
+    /// false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Consul")]
+    pub dns_anonymous: Option<String>,
+
+    /// Database that Consul's keys share with Redis clients; must match on all nodes [default: one
+    /// of their own, or 0 in a store from before 0.1.6]
+    #[arg(long, value_name = "N", help_heading = "Consul")]
+    pub consul_database: Option<String>,
+
+    /// Name of the datacenter in Consul's API and in DNS; must match on all nodes [default: dc1]
+    #[arg(long, value_name = "NAME", help_heading = "Consul")]
+    pub consul_datacenter: Option<String>,
+
+    /// End a session after its TTL instead of twice that, and allow a
+    /// DeregisterCriticalServiceAfter below one minute; unsafe for Patroni [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Consul")]
+    pub consul_exact_timers: Option<String>,
+
+    /// Networks that health checks may connect to, besides the address that registered them;
+    /// must match on all nodes [default: none]
+    #[arg(long, value_name = "CIDR,...", help_heading = "Consul")]
+    pub consul_check_networks: Option<String>,
+
+    /// Number of Raft groups that share the keys, each on a core of its own; it can be raised later
+    /// [default: a single node]
+    ///
+    /// With any setting of this section, the server is a machine that runs members of the groups,
+    /// and --id and --member name machines. Group N uses the client, peer and cluster ports that
+    /// are N - 1 above the configured ones. Several groups need Redis Cluster clients.
+    #[arg(long, value_name = "N", help_heading = "Machines")]
+    pub groups: Option<String>,
+
+    /// Number of voters in each group, each on another machine [default: 3; a single group or an
+    /// adopted cluster keeps a higher number]
+    #[arg(long, value_name = "N", help_heading = "Machines")]
+    pub voters: Option<String>,
+
+    /// Zone of this machine; the voters of each group are spread over the zones [default: none]
+    #[arg(long, value_name = "NAME", help_heading = "Machines")]
+    pub zone: Option<String>,
+
+    /// Preferred zone for the leaders [default: none]
+    #[arg(long, value_name = "NAME", help_heading = "Machines")]
+    pub leader_zone: Option<String>,
+
+    /// Self-repair: replace the members of a machine that alone has been unreachable for this long,
+    /// such as 10m [default: never]
+    #[arg(long, value_name = "TIME", help_heading = "Machines")]
+    pub repair_after: Option<String>,
+
+    /// Kubernetes StatefulSet whose pods are the machines [default: none]
+    ///
+    /// A pod with an empty volume adds or replaces its machine, the machines of deleted replicas
+    /// are removed, and five or more machines have five voters. Needs --advertise, --peer-advertise
+    /// and a service account that may get the StatefulSet, or its URL at a `kubectl proxy`.
+    #[arg(long, value_name = "NAME|URL", help_heading = "Machines")]
+    pub stateful_set: Option<String>,
+
+    /// Move every value to the disk as soon as possible, for tests
+    #[arg(long, value_name = "true|false", hide = true)]
+    pub spill_everything: Option<String>,
+
+    /// The group of a member that a machine has started.
+    #[arg(long, value_name = "N", hide = true)]
+    pub machine_group: Option<String>,
+
+    /// The number of members among which a machine divides its buffers.
+    #[arg(long, value_name = "N", hide = true)]
+    pub machine_members: Option<String>,
+
+    /// Whether the machine has adopted a node of a running cluster.
+    #[arg(long, value_name = "BOOL", hide = true)]
+    pub machine_adopted: Option<String>,
+
+    /// The group's peer addresses on the other machines, while the ids there are unknown.
+    #[arg(long, value_name = "ADDRESSES", hide = true)]
+    pub machine_peers: Option<String>,
+}
+
+/// Pairs the names of the settings with their values. It does not compile if one is missing.
+macro_rules! fields {
+    ($flags:expr => $($name:ident)*) => {{
+        let ServeFlags { config: _, $($name),* } = $flags;
+        vec![$((stringify!($name), $name.as_slice())),*]
+    }};
+}
+
+impl ServeFlags {
+    /// Returns each setting's name in the file, and the values of its flag.
+    pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
+        fields! { self =>
+            id data shutdown_delay listen peer_listen advertise peer_advertise resp_listen
+            unix_socket unix_socket_mode cluster_listen cluster_advertise sentinel_listen
+            sentinel_advertise sentinel_name etcd_listen etcd_advertise http_listen console_listen
+            report_role memcached_listen memcached_database member learner join heartbeat_ms
+            election_timeout_ms repair_from_peers hold_cluster_version bootstrap_majority
+            write_quorum read_quorum quorum_timeout_ms follower_writes spread_leaders fsync
+            snapshot_log_percent snapshot_log_bytes_min archive_dir archive_retention
+            archive_interval require_login password_file cluster_secret_file tls peer_tls
+            tls_cert_file tls_key_file tls_ca_cert_file tls_require_client_cert sentinel_anonymous
+            protected_mode tls_cert_login tls_min_version machine_secret_file memory_max evict
+            key_bytes_max value_bytes_max notify_keyspace_events history_bytes history_ms
+            etcd_compaction_retention resident_max incremental_snapshots database_limits
+            transaction_bytes_max etcd_request_bytes_max etcd_txn_ops_max connections_max
+            client_output_max connections_per_address_max requests_per_second_max
+            memory_per_address_max connections_per_user_max requests_per_second_per_user_max
+            memory_per_user_max log_format log_level audit_log_file audit_reads trace_peers
+            busy_poll_us read_lease_ms consul_listen dns_listen dns_anonymous consul_database
+            consul_datacenter consul_exact_timers consul_check_networks groups voters zone
+            leader_zone repair_after stateful_set spill_everything machine_group machine_members
+            machine_adopted machine_peers
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Internal crate, no stable API.
 //!
-//! [`RawConfig`] holds the unparsed values and their origins. [`Settings`] is the typed and fully
+//! [`RawConfig`] holds the unparsed values and their origins. [`Config`] is the typed and fully
 //! validated form that the server uses, with units in the field names. [`redis_conf`] converts the
 //! configuration of a Redis.
 
@@ -11,11 +11,11 @@ mod container;
 mod error;
 mod flags;
 mod machine;
+mod protocols;
 mod raw;
 pub mod redis_conf;
 mod relaxed;
 mod secret_file;
-mod settings;
 mod suggest;
 mod supervised;
 mod value;
@@ -23,26 +23,26 @@ mod value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_commands::EvictionPolicy;
-use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
+use kvorum_commands::{DatabaseLimits, EvictionPolicy};
+use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::limits::{
+    LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX,
+};
 use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role, limits};
 use log::LevelFilter;
 
-pub use container::{CgroupLimits, Footprint};
+pub use container::CgroupLimits;
 pub use error::{ConfigError, Origin, redacted};
-pub use flags::{ServeFlags, SettingFlags};
+pub use flags::ServeFlags;
 pub use kvorum_storage::Fsync;
 pub use machine::MachineSettings;
+pub use protocols::{ConsulSettings, MemcachedSettings};
 pub use raw::{REBUILD_VARIABLE, RawConfig};
 pub use relaxed::Relaxed;
 pub use secret_file::{SecretFile, default_password_variable};
-#[doc(hidden)]
-pub use settings::READ_LEASE_MAX;
-pub use settings::{ConsulSettings, EtcdSettings, MemcachedSettings, RedisSettings, Settings};
-pub use settings::{parse_resident_max, resident_max_of};
 pub use suggest::{closest_name, setting_of_redis};
 pub use supervised::Supervised;
-pub use value::{is_wildcard, name as parse_name};
+pub use value::{is_wildcard, name as parse_name, resident_max as parse_resident_max};
 
 use error::Conflict;
 
@@ -73,6 +73,15 @@ const ETCD_RETENTION_DEFAULT: Duration = Duration::MAX;
 /// The default time that the archive covers.
 const ARCHIVE_RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
 
+/// With the time of an order and of an upload, a write reaches the bucket within five seconds.
+const ARCHIVE_INTERVAL_DEFAULT: Duration = Duration::from_secs(3);
+
+/// A shorter read lease would need more than 100 renewals a second.
+const READ_LEASE_MIN: Duration = Duration::from_millis(30);
+
+/// The longest read lease. A failover takes as long, and must end before clients get errors.
+pub const READ_LEASE_MAX: Duration = Duration::from_secs(2);
+
 /// The upper bound for connection limits.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
@@ -87,8 +96,7 @@ const ADDRESS_LIMITS: [&str; 3] =
 const USER_LIMITS: [&str; 3] =
     ["connections_per_user_max", "requests_per_second_per_user_max", "memory_per_user_max"];
 
-/// The settings that a node had in release 0.1.2. A new field would break the programs that
-/// construct this type, so new settings go into [`Settings`].
+/// All settings of one node.
 ///
 /// Addresses are `HOST:PORT` as given, where the host may be a name, and an IPv6 address is in
 /// brackets.
@@ -98,6 +106,10 @@ pub struct Config {
     pub id: NodeId,
     /// Where the log and the snapshots are; made if missing.
     pub data: PathBuf,
+    /// The number of processes that share the container's limits: a machine's members, or 1.
+    pub processes: u32,
+    /// Set if a machine runs this node.
+    pub supervised: Option<Supervised>,
     /// How long the node keeps serving after a stop signal, while it fails its readiness check.
     pub shutdown_delay_ms: u64,
     /// Where clients are served; `None`: at this node's address in the member list, the log's or
@@ -121,8 +133,14 @@ pub struct Config {
     pub sentinel_port: Option<PortAddresses>,
     /// The master name for Sentinel clients.
     pub sentinel_name: String,
+    /// Whether the Sentinel port answers queries without authentication.
+    pub sentinel_anonymous: bool,
     /// The optional port for etcd clients.
     pub etcd_port: Option<PortAddresses>,
+    /// The settings of the Memcached port, if there is one.
+    pub memcached: Option<MemcachedSettings>,
+    /// The settings for Consul clients.
+    pub consul: ConsulSettings,
     /// The optional HTTP address for metrics, health checks and the web page.
     pub http_listen: Option<String>,
     /// The optional HTTP address of the console.
@@ -142,6 +160,13 @@ pub struct Config {
     pub client_tls: TlsMode,
     /// Whether TLS clients must present a certificate.
     pub tls_require_client_cert: bool,
+    /// Whether a client certificate authenticates the user of the same name.
+    pub tls_cert_login: bool,
+    /// Whether clients with TLS 1.2 are refused.
+    pub requires_tls13: bool,
+    /// Whether clients without a password are served only over loopback. `None` means that they
+    /// are, and that the operator has not confirmed this for the data of an earlier release.
+    pub protected_mode: Option<bool>,
     /// Whether clients must authenticate.
     pub require_login: bool,
     /// Holds the password of the user `default` on this node.
@@ -156,14 +181,22 @@ pub struct Config {
     /// Servers of the cluster to join if the data directory is empty. If none are given, the node
     /// starts a new cluster.
     pub join: Vec<String>,
+    /// Whether a majority of empty voters may form a cluster.
+    pub bootstrap_majority: bool,
+    /// The cluster version does not rise above this one while this node is a member.
+    pub hold_cluster_version: Option<u16>,
     /// The default W, which a request or a connection can override.
     pub write_quorum: Quorum,
     /// The default R, which a request or a connection can override. Never [`Quorum::All`].
     pub read_quorum: Quorum,
     /// How long a request may wait for W or R.
     pub quorum_timeout_ms: u64,
+    /// The duration of the read lease, if there is one.
+    pub read_lease: Option<Duration>,
     /// How a node that is not the leader serves RESP writes.
     pub follower_writes: FollowerWrites,
+    /// Whether the client port of every node that forwards writes reports the role `master`.
+    pub reports_master: bool,
     /// Whether a leader of a sharded store may pass leadership to a host with fewer leaders.
     pub spread_leaders: bool,
     /// When a write counts as durable.
@@ -177,6 +210,10 @@ pub struct Config {
     pub election_timeout_ms: u64,
     /// The longest key and value that are accepted.
     pub limits: Limits,
+    /// The limit on the commands of one Redis transaction.
+    pub transaction_bytes_max: usize,
+    /// The limits on the writes of etcd clients.
+    pub etcd_limits: kvorum_etcd::limits::Limits,
     /// How many client connections are served at once.
     pub connections_max: usize,
     /// The limit on the output buffers of all clients together.
@@ -190,12 +227,20 @@ pub struct Config {
     pub container_bytes: Option<u64>,
     /// How many bytes keys and values may take before writes are refused; `None`: no limit.
     pub memory_bytes_max: Option<u64>,
+    /// The memory for keys and values, if cold values move to the disk.
+    pub resident_max: Option<usize>,
+    /// Whether all values count as cold, for tests.
+    pub spills_everything: bool,
     /// The eviction policy at the memory limit.
-    pub evict: Evict,
+    pub evict: EvictionPolicy,
+    /// The limits and policies of single databases, to which `evict` does not apply.
+    pub database_limits: DatabaseLimits,
     /// The keyspace notifications to publish.
     pub notices: Notices,
     /// The size of the history from which watches resume after a reconnect.
     pub history_bytes: usize,
+    /// Whether a single node keeps less than `history_bytes` until its first watch or `LIST`.
+    pub reduces_history: bool,
     /// The maximum age of the watch history, if limited.
     pub history_ms: Option<u64>,
     /// The age at which the etcd history is compacted. `None` switches automatic compaction off,
@@ -205,10 +250,14 @@ pub struct Config {
     pub snapshot_log_percent: u64,
     /// The minimum log growth between snapshots. `None` derives it from the free disk space.
     pub snapshot_log_bytes_min: Option<u64>,
+    /// Whether snapshots refer to the cold values, unless the number of voters decides.
+    pub incremental_snapshots: Option<bool>,
     /// The archive for point-in-time recovery, if any.
     pub archive_dir: Option<PathBuf>,
     /// How far back the archive reaches.
     pub archive_retention: Duration,
+    /// The least time between uploads of the log to a bucket.
+    pub archive_interval: Duration,
     /// The format of log messages.
     pub log_format: LogFormat,
     /// The log level, which `RUST_LOG` overrides. `None` uses `RUST_LOG` or the default.
@@ -263,32 +312,6 @@ pub enum FollowerWrites {
     Redirect,
 }
 
-/// The eviction policy at the memory limit. The other policies of Redis appear as `Ttl` if they
-/// evict only keys with a TTL, and otherwise as `Lru`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Evict {
-    /// None: writes are refused.
-    #[default]
-    None,
-    /// Evicts the keys that expire soonest.
-    Ttl,
-    /// Evicts the least recently used keys.
-    Lru,
-    /// Evicts the least frequently used keys.
-    Lfu,
-}
-
-impl Evict {
-    fn nearest(policy: EvictionPolicy) -> Evict {
-        match policy.of_release_0_1_4() {
-            EvictionPolicy::None => Evict::None,
-            EvictionPolicy::Ttl => Evict::Ttl,
-            EvictionPolicy::Lfu => Evict::Lfu,
-            _ => Evict::Lru,
-        }
-    }
-}
-
 /// Whether TLS is used on peer or client connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
@@ -316,10 +339,34 @@ impl Config {
         let tls_cert_file = given(raw, "tls_cert_file", value::file)?;
         let client_tls = if tls_cert_file.is_some() { TlsMode::Optional } else { TlsMode::Off };
         let connections_max = number(raw, "connections_max", 10_000, CONNECTIONS_MAX)?;
+        let supervised = Supervised::new(raw)?;
+        let follower_writes =
+            given(raw, "follower_writes", value::follower_writes)?.unwrap_or_default();
+        let reports_master = |word: &str| value::report_role(word, follower_writes);
+        let sentinel_port = port_addresses(raw, "sentinel_listen", "sentinel_advertise")?;
+        let is_anonymous = |word: &str| match value::boolean(word)? {
+            true if sentinel_port.is_none() => {
+                Err("possible without a Sentinel port; set --sentinel-listen".into())
+            }
+            is_anonymous => Ok(is_anonymous),
+        };
+        let held = given(raw, "hold_cluster_version", value::held_version)?.flatten();
+        let database_limits = |word: &str| match word.parse::<DatabaseLimits>()? {
+            all if !all.is_empty()
+                && held.is_some_and(|it| !Rules::of(it).isolates_applications) =>
+            {
+                Err("possible below cluster version 10; remove --hold-cluster-version".into())
+            }
+            all => Ok(all),
+        };
+        let resident_max =
+            |word: &str| (word != "none").then(|| value::resident_max(word)).transpose();
 
         let config = Config {
             id,
             data: given(raw, "data", value::directory)?.unwrap_or_else(|| "kvorum-data".into()),
+            processes: supervised.as_ref().map_or(1, |it| it.members),
+            supervised,
             shutdown_delay_ms: given(raw, "shutdown_delay", value::delay_ms)?.unwrap_or(0),
             listen,
             peer_listen,
@@ -329,10 +376,13 @@ impl Config {
             unix_socket: given(raw, "unix_socket", value::file)?,
             unix_socket_mode: given(raw, "unix_socket_mode", value::file_mode)?.unwrap_or(0o600),
             cluster_port: port_addresses(raw, "cluster_listen", "cluster_advertise")?,
-            sentinel_port: port_addresses(raw, "sentinel_listen", "sentinel_advertise")?,
+            sentinel_anonymous: given(raw, "sentinel_anonymous", is_anonymous)?.unwrap_or(false),
+            sentinel_port,
             sentinel_name: given(raw, "sentinel_name", value::name)?
                 .unwrap_or_else(|| "mymaster".into()),
             etcd_port: port_addresses(raw, "etcd_listen", "etcd_advertise")?,
+            memcached: MemcachedSettings::new(raw)?,
+            consul: ConsulSettings::new(raw)?,
             http_listen: given(raw, "http_listen", value::address)?,
             console_listen: given(raw, "console_listen", value::address)?,
             cluster_secret_file: given(raw, "cluster_secret_file", value::file)?,
@@ -342,18 +392,24 @@ impl Config {
             peer_tls: given(raw, "peer_tls", value::tls_mode)?.unwrap_or_default(),
             client_tls: given(raw, "tls", value::tls_mode)?.unwrap_or(client_tls),
             tls_require_client_cert: switch(raw, "tls_require_client_cert")?,
+            tls_cert_login: given(raw, "tls_cert_login", value::boolean)?.unwrap_or(true),
+            requires_tls13: given(raw, "tls_min_version", value::is_tls13)?.unwrap_or(false),
+            protected_mode: given(raw, "protected_mode", value::boolean)?,
             require_login: switch(raw, "require_login")?,
             password_file: given(raw, "password_file", value::file)?,
             repair_from_peers: switch(raw, "repair_from_peers")?,
             trace_peers: switch(raw, "trace_peers")?,
             members,
             join: raw.get("join").map_or(Ok(Vec::new()), |join| join.parse_all(value::address))?,
+            bootstrap_majority: switch(raw, "bootstrap_majority")?,
+            hold_cluster_version: held,
             write_quorum: given(raw, "write_quorum", value::write_quorum)?
                 .unwrap_or(Quorum::Majority),
             read_quorum: given(raw, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
             quorum_timeout_ms: number(raw, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
-            follower_writes: given(raw, "follower_writes", value::follower_writes)?
-                .unwrap_or_default(),
+            read_lease: given(raw, "read_lease_ms", value::read_lease)?.flatten(),
+            follower_writes,
+            reports_master: given(raw, "report_role", reports_master)?.unwrap_or(false),
             spread_leaders: given(raw, "spread_leaders", value::boolean)?.unwrap_or(true),
             fsync: given(raw, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
             busy_poll_us: given(raw, "busy_poll_us", value::busy_poll_us)?,
@@ -365,6 +421,9 @@ impl Config {
                 value_bytes_max: size(raw, "value_bytes_max", limits::VALUE_BYTES_MAX)?
                     .unwrap_or(limits::VALUE_BYTES_DEFAULT),
             },
+            transaction_bytes_max: size(raw, "transaction_bytes_max", TRANSACTION_BYTES_MAX)?
+                .unwrap_or(TRANSACTION_BYTES_DEFAULT),
+            etcd_limits: protocols::etcd_limits(raw)?,
             connections_max: usize::try_from(connections_max).expect("CONNECTIONS_MAX fits"),
             client_output_bytes_max: size(raw, "client_output_max", usize::MAX)?
                 .unwrap_or(CLIENT_OUTPUT_BYTES_MAX_DEFAULT),
@@ -372,9 +431,13 @@ impl Config {
             log_cache_bytes: HISTORY_BYTES_DEFAULT,
             container_bytes: None,
             memory_bytes_max: given(raw, "memory_max", |word| value::size(word, u64::MAX))?,
-            evict: given(raw, "evict", value::evict)?.map(Evict::nearest).unwrap_or_default(),
+            resident_max: given(raw, "resident_max", resident_max)?.flatten(),
+            spills_everything: switch(raw, "spill_everything")?,
+            evict: given(raw, "evict", value::evict)?.unwrap_or_default(),
+            database_limits: given(raw, "database_limits", database_limits)?.unwrap_or_default(),
             notices: given(raw, "notify_keyspace_events", value::notices)?.unwrap_or_default(),
             history_bytes: size(raw, "history_bytes", usize::MAX)?.unwrap_or(HISTORY_BYTES_DEFAULT),
+            reduces_history: raw.get("history_bytes").is_none(),
             history_ms: given(raw, "history_ms", |word| value::number(word, HISTORY_MS_MAX))?,
             etcd_compaction_retention: given(
                 raw,
@@ -386,9 +449,13 @@ impl Config {
             snapshot_log_bytes_min: given(raw, "snapshot_log_bytes_min", |word| {
                 value::size(word, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX)
             })?,
+            incremental_snapshots: given(raw, "incremental_snapshots", value::boolean_or_auto)?
+                .flatten(),
             archive_dir: given(raw, "archive_dir", value::archive)?,
             archive_retention: given(raw, "archive_retention", value::retention)?
                 .unwrap_or(ARCHIVE_RETENTION_DEFAULT),
+            archive_interval: given(raw, "archive_interval", value::archive_interval)?
+                .unwrap_or(ARCHIVE_INTERVAL_DEFAULT),
             log_format: given(raw, "log_format", value::log_format)?.unwrap_or_default(),
             log_level: given(raw, "log_level", value::log_level)?,
             audit_log_file: given(raw, "audit_log_file", value::file)?,
@@ -404,6 +471,13 @@ impl Config {
     #[must_use]
     pub fn proves_peers(&self) -> bool {
         self.cluster_secret_file.is_some() || self.peer_tls == TlsMode::Required
+    }
+
+    /// Whether the DNS port serves only loopback clients. A query has no credentials, so a password
+    /// does not change this.
+    #[must_use]
+    pub fn protects_dns(&self) -> bool {
+        self.protected_mode != Some(false) && !self.consul.dns_anonymous
     }
 
     /// How many voters the cluster has at its first boot.

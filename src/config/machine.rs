@@ -10,9 +10,7 @@ use kvorum_protocol::{Member, NodeId, Role};
 
 use super::error::Conflict;
 use super::supervised::Supervised;
-use super::{
-    CgroupLimits, Config, ConfigError, Footprint, RawConfig, Settings, count, given, value,
-};
+use super::{CgroupLimits, Config, ConfigError, RawConfig, count, given, value};
 
 /// The settings of which any one makes `kvorum serve` run a machine.
 const KEYS: [&str; 6] = ["groups", "voters", "zone", "leader_zone", "repair_after", "stateful_set"];
@@ -26,12 +24,6 @@ pub struct MachineSettings {
     pub listed: Vec<Member>,
     /// The settings that all machines must agree on.
     pub policy: Policy,
-    /// The number of members that it is expected to run.
-    pub members: u32,
-    /// The memory for the keys and values of all members, if cold values move to the disk.
-    pub resident_max: Option<usize>,
-    /// Whether snapshots refer to the cold values, unless the number of voters decides.
-    pub incremental_snapshots: Option<bool>,
     /// Its zone.
     pub zone: Option<String>,
     /// The name or the URL of the StatefulSet whose pod it is.
@@ -68,7 +60,7 @@ impl MachineSettings {
             raw.remove("member");
             raw.remove("learner");
         }
-        let Settings { base, resident_max, .. } = Settings::new(&raw, limits)?;
+        let base = Config::new(&raw)?;
         let groups = count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1);
         for (key, protocol) in [("memcached_listen", "Memcached"), ("consul_listen", "Consul")] {
             given(&raw, key, |_| match groups {
@@ -99,12 +91,9 @@ impl MachineSettings {
         let (voters, learners): (Vec<_>, Vec<_>) =
             listed.iter().partition(|it| it.role == Role::Voter);
         let is_learner = learners.iter().any(|learner| learner.id == id);
-        let members = if is_learner { groups } else { expected_members(&policy, voters.len()) };
-        let base = Config::new(&raw)?.shared_by(Footprint { members, resident_max }, &raw, limits);
+        let processes = if is_learner { groups } else { expected_members(&policy, voters.len()) };
+        let base = Config { processes, ..base }.within(&raw, limits);
         Ok(Some(MachineSettings {
-            incremental_snapshots: crate::settings::incremental_snapshots_of(&raw)?,
-            members,
-            resident_max,
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
             zone: given(&raw, "zone", value::name)?,
             stateful_set,
@@ -113,11 +102,6 @@ impl MachineSettings {
             listed,
             policy,
         }))
-    }
-
-    /// Logs the [memory plan](Config::memory_plan) of all members together.
-    pub fn log_memory_plan(&self) {
-        self.base.log_plan(Footprint { members: self.members, resident_max: self.resident_max });
     }
 }
 

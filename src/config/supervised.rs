@@ -8,7 +8,6 @@ use super::{ConfigError, RawConfig, count, given, value};
 
 /// The settings that a machine adds for a member that it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Supervised {
     /// The number of the member's group.
     pub group: u32,

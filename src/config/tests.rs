@@ -44,6 +44,8 @@ fn the_defaults_are_as_documented() {
     let expected = Config {
         id: NodeId(1),
         data: "kvorum-data".into(),
+        processes: 1,
+        supervised: None,
         shutdown_delay_ms: 0,
         listen: None,
         peer_listen: None,
@@ -52,14 +54,26 @@ fn the_defaults_are_as_documented() {
         resp_listen: None,
         unix_socket: None,
         unix_socket_mode: 0o600,
+        sentinel_anonymous: false,
         etcd_port: None,
         console_listen: None,
         etcd_compaction_retention: Some(Duration::MAX),
+        incremental_snapshots: None,
         archive_dir: None,
         archive_retention: Duration::from_hours(7 * 24),
         cluster_port: None,
         sentinel_port: None,
         sentinel_name: "mymaster".into(),
+        memcached: None,
+        consul: ConsulSettings {
+            listen: None,
+            dns_listen: None,
+            dns_anonymous: false,
+            shared_database: None,
+            datacenter: "dc1".into(),
+            has_exact_timers: false,
+            check_networks: Default::default(),
+        },
         http_listen: None,
         cluster_secret_file: None,
         tls_cert_file: None,
@@ -68,34 +82,48 @@ fn the_defaults_are_as_documented() {
         peer_tls: TlsMode::Off,
         client_tls: TlsMode::Off,
         tls_require_client_cert: false,
+        tls_cert_login: true,
+        requires_tls13: false,
+        protected_mode: None,
         require_login: false,
         password_file: None,
         repair_from_peers: false,
         trace_peers: false,
         members: None,
         join: Vec::new(),
+        bootstrap_majority: false,
+        hold_cluster_version: None,
         write_quorum: Quorum::Majority,
         read_quorum: Quorum::Majority,
         quorum_timeout_ms: 5000,
+        read_lease: None,
         follower_writes: FollowerWrites::default(),
+        reports_master: false,
         spread_leaders: true,
         fsync: Fsync::Always,
         busy_poll_us: None,
         heartbeat_ms: 50,
         election_timeout_ms: 300,
         limits: Limits { key_bytes_max: 65_535, value_bytes_max: 67_108_864 },
+        transaction_bytes_max: 128 << 20,
+        etcd_limits: kvorum_etcd::limits::Limits { request_bytes: 1536 << 10, txn_ops: 128 },
         connections_max: 10_000,
         client_output_bytes_max: 1 << 30,
         client_input_bytes_max: 2 << 30,
         log_cache_bytes: 32 << 20,
         container_bytes: None,
         memory_bytes_max: None,
-        evict: Evict::None,
+        resident_max: None,
+        spills_everything: false,
+        evict: EvictionPolicy::None,
+        database_limits: DatabaseLimits::default(),
         notices: Notices::default(),
         history_bytes: 32 << 20,
+        reduces_history: true,
         history_ms: None,
         snapshot_log_percent: 100,
         snapshot_log_bytes_min: None,
+        archive_interval: Duration::from_secs(3),
         log_format: LogFormat::Text,
         log_level: None,
         audit_log_file: None,
@@ -518,8 +546,8 @@ fn a_setting_for_redis_clients_that_cannot_work_is_refused() {
         (&[("KVORUM_SENTINEL_ANONYMOUS", "true")], "set --sentinel-listen"),
         (&[("KVORUM_DNS_ANONYMOUS", "true")], "set --dns-listen"),
     ] {
-        let settings = Settings::new(&raw(&[], environment).unwrap(), CgroupLimits::default());
-        let line = settings.expect_err("must be refused").to_string();
+        let config = Config::new(&raw(&[], environment).unwrap());
+        let line = config.expect_err("must be refused").to_string();
         assert!(line.contains(environment[0].0) && line.ends_with(end), "{line}");
     }
 }
@@ -528,8 +556,8 @@ fn a_setting_for_redis_clients_that_cannot_work_is_refused() {
 fn the_memcached_port_has_its_own_address_and_a_database() {
     let database = |environment: &[(&str, &str)]| {
         let raw = raw(&[("listen", "a:1")], environment).unwrap();
-        let settings = Settings::new(&raw, CgroupLimits::default());
-        settings.map(|it| it.memcached.map(|port| port.database)).map_err(|it| it.to_string())
+        let config = Config::new(&raw);
+        config.map(|it| it.memcached.map(|port| port.database)).map_err(|it| it.to_string())
     };
     let (port, name) = (("KVORUM_MEMCACHED_LISTEN", "a:2"), "KVORUM_MEMCACHED_DATABASE");
     assert_eq!(database(&[]), Ok(None));

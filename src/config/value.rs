@@ -11,7 +11,8 @@ use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
 
-use super::{FollowerWrites, Fsync, LogFormat, TlsMode};
+use super::container::RESIDENT_BYTES_MIN;
+use super::{FollowerWrites, Fsync, LogFormat, READ_LEASE_MAX, READ_LEASE_MIN, TlsMode};
 
 pub(super) fn node_id(word: &str) -> Result<NodeId, String> {
     match word.parse() {
@@ -51,6 +52,45 @@ pub(super) fn held_version(word: &str) -> Result<Option<u16>, String> {
             let releases = releases.collect::<Vec<_>>().join(", ");
             Err(format!("'none' or a cluster version from {OLDEST} to {NEWEST}: {releases}"))
         }
+    }
+}
+
+/// Parses `--resident-max`.
+///
+/// # Errors
+/// A description of the valid values.
+pub fn resident_max(word: &str) -> Result<usize, String> {
+    let bytes = size(word, u64::MAX).ok().and_then(|bytes| bytes.try_into().ok());
+    bytes.filter(|bytes| *bytes >= RESIDENT_BYTES_MIN).ok_or(
+        "a size of at least 16mb and below 16 EiB, in whole units, such as 1536mb or 4GiB".into(),
+    )
+}
+
+pub(super) fn read_lease(word: &str) -> Result<Option<Duration>, String> {
+    match word.parse().map(Duration::from_millis) {
+        Ok(Duration::ZERO) => Ok(None),
+        Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
+        _ => Err("0 or a plain number of milliseconds from 30 to 2000".into()),
+    }
+}
+
+/// A boolean, or `None` for `auto`.
+pub(super) fn boolean_or_auto(word: &str) -> Result<Option<bool>, String> {
+    match word {
+        "auto" => Ok(None),
+        _ => boolean(word).map(Some).map_err(|_| "auto, true or false".into()),
+    }
+}
+
+/// Whether the reported role is `master`.
+pub(super) fn report_role(word: &str, writes: FollowerWrites) -> Result<bool, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "master" if writes == FollowerWrites::Redirect => {
+            Err("possible with --follower-writes redirect; use 'actual'".into())
+        }
+        "master" => Ok(true),
+        "actual" => Ok(false),
+        _ => Err("'actual' or 'master'".into()),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_commands::{CommandNumber, SlowCommand, Work};
 use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
-use kvorum_protocol::peer::{Control, Message, SnapshotChunk};
+use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{Copies, LogIndex, Lsn, MemberList, NodeId, Response, ValueList};
 use kvorum_state::outcome::{Applied, ApplyResult};
@@ -23,8 +23,6 @@ pub struct Output {
     pub records: Vec<(Lsn, Record)>,
     /// Messages for other nodes, in sending order.
     pub messages: Vec<(NodeId, Message)>,
-    /// Further frames, to be sent after the messages.
-    pub controls: Vec<(NodeId, Control)>,
     /// Parts of the log to read back from the disk.
     pub fetches: Vec<Fetch>,
     /// Parts of snapshots to read from the disk.
@@ -203,7 +201,6 @@ impl Output {
     pub fn clear(&mut self) {
         self.records.clear();
         self.messages.clear();
-        self.controls.clear();
         self.fetches.clear();
         self.snapshot_fetches.clear();
         self.snapshot_parts.clear();
@@ -248,7 +245,6 @@ impl Output {
     /// Takes Raft's output, except for the records.
     pub(crate) fn take_peer_output(&mut self, ready: &mut Ready) {
         self.messages.append(&mut ready.messages);
-        self.controls.append(&mut ready.controls);
         self.fetches.append(&mut ready.fetches);
         self.snapshot_fetches.append(&mut ready.snapshot_fetches);
         self.snapshot_parts.append(&mut ready.snapshot_chunks);

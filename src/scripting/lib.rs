@@ -32,11 +32,9 @@ use shebang::{AtLimit, LibraryHead, Shebang};
 use streaks::WriteStreaks;
 
 /// The directory of the patched Lua source, for the test that compiles it for other machines.
-#[doc(hidden)]
 pub const LUA_SOURCE_DIR: &str = env!("LUA_SOURCE_DIR");
 
 /// The compiler flags of that source.
-#[doc(hidden)]
 pub const LUA_C_FLAGS: &str = env!("LUA_C_FLAGS");
 
 /// The step limit before cluster version 4, which made it a setting.

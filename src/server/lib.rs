@@ -71,5 +71,5 @@ pub use logging::{
 pub use memory_pool::MemoryTable;
 pub use service_manager::{Reload, ServiceManager};
 pub use shards::{machine_password, new_secret, tls_of};
-pub use startup::{AskMembers, Repaired, ServeError, check_port, repair, serve, serve_with};
+pub use startup::{AskMembers, Repaired, ServeError, check_port, repair, serve};
 pub use workers::wal::{Fetched, LogReader};

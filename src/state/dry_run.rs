@@ -325,10 +325,6 @@ impl KeyspaceMut for DryRun<'_> {
         self.change();
     }
 
-    fn notify_of(&mut self, _: Kind, _: &'static str, _: &[u8]) {
-        self.change();
-    }
-
     fn publish(&mut self, _: &[u8], _: &[u8], _: bool) {
         self.change();
     }

@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 
-use kvorum::core::{
+use kvorum_commands::{Action, ConnectionState, dispatch};
+use kvorum_core::{
     Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, ReplyTo,
     WriteOutcome,
 };
-use kvorum_commands::{Action, ConnectionState, dispatch};
 use kvorum_protocol::binary::{RequestHead, decode_request, encode_request, encode_response};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, Version, encode};
 use kvorum_protocol::{Command, Limits, LogIndex, Op, Read, Request, SessionSequence};

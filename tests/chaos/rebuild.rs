@@ -145,8 +145,7 @@ fn count(client: &Client, key: &str, history: &History, is_done: &AtomicBool) {
 /// Checks that the counts are exact, except for the writes after the `announced` version.
 fn check(key: &str, history: &[(i64, u64, i64)], announced: Option<u64>) {
     assert!(history.is_sorted_by(|one, next| one.1 < next.1), "{key} repeats a version");
-    let lost =
-        announced.map_or(0..0, |last| last + 1..last + kvorum::core::rebuild::VERSION_MARGIN);
+    let lost = announced.map_or(0..0, |last| last + 1..last + kvorum_core::rebuild::VERSION_MARGIN);
     let kept = Vec::from_iter((0..).zip(history).filter(|(_, it)| !lost.contains(&it.1)));
     assert_eq!(kept.len() < history.len(), announced.is_some(), "{key}");
     for pair in kept.windows(2) {

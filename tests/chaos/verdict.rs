@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kvorum::disk::FileDisk;
+use kvorum_storage::disk::FileDisk;
 
 use super::traffic::{KEYS, key_name};
 use super::trial::Trial;
@@ -67,7 +67,8 @@ impl Log {
         let output = kvorum().args(["wal", "dump"]).arg(directory).run();
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8(output.stdout).expect("a dump is UTF-8");
-        let snapshots = kvorum::snapshot::list(&FileDisk::open_read_only(directory)).unwrap();
+        let snapshots =
+            kvorum_storage::snapshot::list(&FileDisk::open_read_only(directory)).unwrap();
         let snapshot = snapshots.first().map_or(0, |newest| newest.index.0);
         let mut log = Log { entries: BTreeMap::new(), committed: 0, snapshot };
         let mut term = 0;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum::core::conditions::{Condition, Conditions, Serves};
+use kvorum_core::conditions::{Condition, Conditions, Serves};
 
 use crate::support::bucket::{Bucket, Fault};
 use crate::support::client::Raw;

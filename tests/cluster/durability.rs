@@ -34,7 +34,7 @@ pub fn reboot(data: &Path) {
 
 /// Whether this kernel can prove that a page cache has survived.
 fn has_cache_ids() -> bool {
-    use kvorum::disk::{Disk as _, FileDisk};
+    use kvorum_storage::disk::{Disk as _, FileDisk};
     let id = FileDisk::open_read_only(Path::new(".")).cache_id();
     crate::support::is_allowed(id.map(drop).ok_or_else(|| "it needs sysfs or Linux 6.8".to_owned()))
 }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use kvorum::tls::{ClientFiles, Identity, Session};
+use kvorum_tls::{ClientFiles, Identity, Session};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::kills::ledger::under_load;
@@ -257,7 +257,7 @@ mod slow {
     fn a_failed_redirect_reports_the_certificate_of_the_leader() {
         let certificates = Certificates::new();
         // This certificate lacks 127.0.0.1, which the members advertise.
-        certificates.renew_until("node", kvorum::tls::days_from_now(90).end);
+        certificates.renew_until("node", kvorum_tls::days_from_now(90).end);
         let cluster = Cluster::start_with(3, 0, &words(&flags(&certificates, "node", "required")));
         until("the error names the certificate", || {
             let follower =

@@ -3,8 +3,8 @@
 use std::io::Read;
 use std::time::Instant;
 
-use kvorum::core::state::consul::{Check, Registration, Service};
 use kvorum_consul::Rendering;
+use kvorum_core::state::consul::{Check, Registration, Service};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;

@@ -1,6 +1,6 @@
 //! Tokens and permissions.
 
-use kvorum::core::state::consul::{Check, Probe, Registration, Session};
+use kvorum_core::state::consul::{Check, Probe, Registration, Session};
 use kvorum_protocol::binary::{PREFACE, RequestHead, encode_request};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::CONSUL;

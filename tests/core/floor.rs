@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvorum::core::state::store::Size;
 use kvorum_commands::MemoryNeed;
+use kvorum_core::state::store::Size;
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::core::{
+use kvorum_core::{
     Evict, Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, ReplyTo,
     WriteOutcome,
 };

@@ -1,8 +1,8 @@
 //! Enforcement of a batch's memory limit when its entries are applied.
 
-use kvorum::core::state::State;
-use kvorum::core::state::outcome::Applied;
-use kvorum::core::state::sessions::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::outcome::Applied;
+use kvorum_core::state::sessions::SessionBounds;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, RELEASE_0_1_4};
 use kvorum_protocol::command::{

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::core::{
+use kvorum_core::{
     Instant, NextSegment, Node, Now, Options, Output, RaftRole, ReadContext, ReadOutcome, Record,
     Refusal, ReplyTo, WriteOutcome,
 };
-use kvorum::wal::LogState;
 use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Lsn, Op, PairList, Read, Response};
+use kvorum_storage::wal::LogState;
 use proptest::prelude::*;
 
 use crate::support::driver::{Driver, lone_config, start};

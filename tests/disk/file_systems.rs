@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk, is_reserved_inode};
+use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk, is_reserved_inode};
 use rustix::fs::{Mode, OFlags};
 
 use crate::support::disk::{self, SmallDisk};

@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum::core::{EntryId, LogEnd, Record, ReplayError};
-use kvorum::disk::{BLOCK_BYTES, Disk, FileDisk};
-use kvorum::snapshot;
-use kvorum::wal::{self, Identity, LogState, RecordView, RecoverySink, WalConfig};
+use kvorum_core::{EntryId, LogEnd, Record, ReplayError};
 use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, KeyList, Limits, LogIndex, LogTimeMs, Lsn, Member,
     MemberList, NodeId, Op, PairList, Role, SessionSequence, Term, batch,
 };
+use kvorum_storage::disk::{BLOCK_BYTES, Disk, FileDisk};
+use kvorum_storage::snapshot;
+use kvorum_storage::wal::{self, Identity, LogState, RecordView, RecoverySink, WalConfig};
 
 use crate::support::memory_disk::{Loss, MemoryDisk};
 use crate::support::snapshot_workload::{CLUSTER, Living, load};

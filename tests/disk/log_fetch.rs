@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use kvorum::core::{Fetch, LogEnd, Record, Recovery};
-use kvorum::disk::{Disk, FileDisk};
-use kvorum::wal::{self, Fault, Fetcher, Identity, WalConfig, WalError, Writer};
+use kvorum_core::{Fetch, LogEnd, Record, Recovery};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
 };
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::wal::{self, Fault, Fetcher, Identity, WalConfig, WalError, Writer};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::core::{LogEnd, Record, ReplayError};
-use kvorum::disk::{DiskError, FileDisk};
-use kvorum::wal::{
-    self, Identity, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer, footprint,
-};
+use kvorum_core::{LogEnd, Record, ReplayError};
 use kvorum_protocol::{
     BatchBuilder, Command, KeyList, Limits, LogIndex, LogTimeMs, Lsn, NodeId, Op, PairList,
     SessionSequence, Term,
+};
+use kvorum_storage::disk::{DiskError, FileDisk};
+use kvorum_storage::wal::{
+    self, Identity, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer, footprint,
 };
 
 #[derive(Default)]
@@ -329,7 +329,7 @@ fn verify_reports_a_missing_start_unless_a_snapshot_covers_it() {
     let verify = || wal::verify(temp.path(), &mut Vec::new());
     std::assert_matches!(verify(), Err(WalError::Missing { .. }));
     wal::dump(temp.path(), &mut Vec::new()).unwrap();
-    std::fs::write(temp.path().join(kvorum::storage::snapshot::snapshot_name(end.index)), "")
+    std::fs::write(temp.path().join(kvorum_storage::snapshot::snapshot_name(end.index)), "")
         .unwrap();
     verify().unwrap();
 }

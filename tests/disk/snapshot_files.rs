@@ -5,10 +5,12 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use kvorum::disk::{Disk as _, FileDisk};
-use kvorum::snapshot::{self, Chunk, Fault, Reader, SnapshotError, SnapshotInfo, SnapshotWriter};
-use kvorum::wal;
 use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_storage::disk::{Disk as _, FileDisk};
+use kvorum_storage::snapshot::{
+    self, Chunk, Fault, Reader, SnapshotError, SnapshotInfo, SnapshotWriter,
+};
+use kvorum_storage::wal;
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 use crate::support::process::Run as _;
@@ -234,7 +236,7 @@ fn snapshot_files_are_listed_loaded_and_ignored_by_the_log() {
         assert!(load(&*disk, &older, 2).unwrap().1 == expected);
         snapshot::remove_temporary_files(&*disk).unwrap();
         let identity = wal::Identity::random(kvorum_protocol::NodeId(1), None);
-        let mut recovery = kvorum::core::Recovery::new(1);
+        let mut recovery = kvorum_core::Recovery::new(1);
         wal::open(disk.clone(), wal::WalConfig::new(identity), &mut recovery).unwrap();
         let mut left = disk.list().unwrap();
         left.sort();

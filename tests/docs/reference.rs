@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 
-use kvorum::core::conditions::{Condition, Row, Serves};
-use kvorum::core::delays::{self, Delay, Scope};
+use kvorum_core::conditions::{Condition, Row, Serves};
+use kvorum_core::delays::{self, Delay, Scope};
 use kvorum_protocol::resp::{self, Shape, Version};
 use kvorum_protocol::{ErrorCode, Response};
 use serde_json::Value;

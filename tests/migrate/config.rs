@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kvorum::config::{Config, RawConfig, ServeFlags};
+use kvorum_config::{Config, RawConfig, ServeFlags};
 
 use crate::support::certificates::Certificates;
 use crate::support::process::Run as _;

@@ -13,7 +13,7 @@ mod world;
 
 use std::panic::catch_unwind;
 
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use world::{Tally, World};
 
 /// Virtual hours pass in seconds.

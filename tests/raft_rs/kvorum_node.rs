@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kvorum::core::{
+use kvorum_core::{
     Answer, Instant, Node, NodeConfig, Now, Options, Output, Record, Recovery, ReplyTo,
     WriteOutcome,
 };
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Lsn, MemberList, NodeId, Op, batch};
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::{Ballot, Election, majority, reached_by};
+use kvorum_core::{Ballot, Election, majority, reached_by};
 use kvorum_protocol::{NodeId, Term};
 
 use kvorum_test_support::package::package;

@@ -167,6 +167,9 @@ pub fn to_theirs(
         | Message::StateHashRequest { .. }
         | Message::StateHashReply { .. }
         | Message::StateDiffers { .. }
+        | Message::Lease(_)
+        | Message::Durability(_)
+        | Message::Time { .. }
         | Message::Clock { .. } => return Vec::new(),
     };
     vec![theirs]

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use kvorum::core::{Instant, Now, Output, RaftRole, Record, Recovery};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::{Instant, Now, Output, RaftRole, Record, Recovery};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Member, MemberList, NodeId, Role};
 use rand::rngs::SmallRng;
@@ -378,8 +378,8 @@ impl Node {
 
 /// The batch that every log begins with.
 fn first_batch(members: &MemberList) -> kvorum_protocol::Batch {
-    let config = kvorum::core::NodeConfig::new(IDS[0], members.clone());
-    let mut node = kvorum::core::Node::new(config, Recovery::new(0), 1 << 40);
+    let config = kvorum_core::NodeConfig::new(IDS[0], members.clone());
+    let mut node = kvorum_core::Node::new(config, Recovery::new(0), 1 << 40);
     let mut out = Output::default();
     node.seal(&Now { monotonic: Instant(0), wall_ms: 0 }, &mut out);
     match out.records.pop() {

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use kvorum::core::{Node, NodeConfig, Now, Output, Reply, SessionBounds};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::{Node, NodeConfig, Now, Output, Reply, SessionBounds};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::{Command, MemberList, Op, Role, Term};
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kvorum::core::{Evict, Node, NodeConfig, Now, Output, Refusal, Reply, SessionBounds};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::{Evict, Node, NodeConfig, Now, Output, Refusal, Reply, SessionBounds};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::{Command, MemberList, Op, Response, Role};
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};

@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
-use kvorum::core::conditions::Condition;
-use kvorum::core::{Answer, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::conditions::Condition;
+use kvorum_core::{Answer, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::{Command, LogIndex, MemberList, Op, Role};
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
@@ -285,6 +285,6 @@ mod long {
     fn writes_go_on_and_members_catch_up_or_report() {
         let count = if kvorum_test_support::is_exhaustive() { 60 } else { 4 };
         crate::run(SEEDS.start..SEEDS.start + count, |_| {});
-        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::Snapshot));
+        assert!(crate::world::requests::has_waited_for(kvorum_core::delays::Delay::Snapshot));
     }
 }

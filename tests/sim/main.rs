@@ -39,7 +39,7 @@ use kvorum_test_support::{history, linearizable, memory_disk, register};
 
 use std::ops::Range;
 
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 
 use crate::cluster::{
     BLOCKING_SEEDS, CONSUL_SEEDS, ETCD_SEEDS, LEASE_SEEDS, PINNED_SEEDS, SICK_SEEDS, USER_SEEDS,

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use kvorum::config::Fsync;
-use kvorum::core::{
+use kvorum_core::{
     Answer, Node, NodeConfig, Now, Output, RaftRole, ReadContext, ReadOutcome, Reply, ReplyTo,
     SessionBounds,
 };
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{
     Change, Command, LogIndex, MemberList, Op, Quorum, Read, Response, Role, Term,
 };
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
 use kvorum_replica::{Origin, Replica};
+use kvorum_storage::Fsync;
 
 use crate::memory_disk::{Failure, Loss};
 use crate::world::chance::Chance;
@@ -210,7 +210,7 @@ impl Test for Power {
             crate::world::requests::note_delays(node);
         }
         for (_, number, quorum) in world.test.reads.extract_if(.., |it| it.0 == place) {
-            let options = kvorum::core::Options { quorum: Some(quorum), timeout: None };
+            let options = kvorum_core::Options { quorum: Some(quorum), timeout: None };
             let context = ReadContext {
                 to: READER.reply_to(number),
                 after: LogIndex(0),
@@ -501,6 +501,6 @@ mod long {
         let count = if kvorum_test_support::is_exhaustive() { 1000 } else { 30 };
         crate::run(SEEDS.start..SEEDS.start + count, |_| {});
         crate::run(SCRIPTED_SEEDS.start..SCRIPTED_SEEDS.start + count / 2, |_| {});
-        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::LaggingVoter));
+        assert!(crate::world::requests::has_waited_for(kvorum_core::delays::Delay::LaggingVoter));
     }
 }

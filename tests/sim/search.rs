@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kvorum::core::search::{Caller, Progress, Search};
-use kvorum::core::state::store::search::{DocumentWalk, Indexing};
-use kvorum::core::{
+use kvorum_core::search::{Caller, Progress, Search};
+use kvorum_core::state::store::search::{DocumentWalk, Indexing};
+use kvorum_core::{
     Evict, Node, NodeConfig, Now, Output, Reply, ReplyTo, SessionBounds, WriteOutcome,
 };
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, MemberList, Op, Read, Role};
 use kvorum_replica::index_pause::WriteWindow;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
 use crate::cluster::{

@@ -321,7 +321,6 @@ impl<'a> Command<'a> {
     }
 
     /// Whether it is a piece of a move within [its limit](crate::limits::PIECE_COMMAND_BYTES_MAX).
-    #[doc(hidden)]
     #[cold]
     #[must_use]
     pub fn is_large_piece(&self) -> bool {

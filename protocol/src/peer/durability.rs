@@ -1,14 +1,13 @@
 //! The DURABILITY frame, with which members confirm entries before they have synced them. It is
 //! sent only to nodes that accept cluster version 11.
 
-use super::frame::{self, kind};
+use super::frame::kind;
 use super::wire::{fields, leader_term, put};
 use crate::error::DecodeError;
 use crate::types::{LogIndex, Term};
 
 /// The condition under which an entry is committed, from the safest to the fastest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum Level {
     /// A majority of the voters has synced it.
     #[default]
@@ -32,7 +31,6 @@ impl Level {
 
 /// A DURABILITY frame. Losing one costs only time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Durability {
     /// The sender's term, or the term of a pre-vote.
     pub term: Term,
@@ -44,7 +42,6 @@ pub struct Durability {
 
 /// The purpose of a [`Durability`] frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Notice {
     /// Follows a member's ACK, and confirms entries at the level.
     Progress {
@@ -82,7 +79,7 @@ pub enum Notice {
 
 impl Durability {
     /// Appends the frame to `out`.
-    pub fn encode_frame(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let (purpose, levels, [index, wanted, start]) = match self.notice {
             Notice::Progress { setting, uncertainty, written, wanted, start } => {
                 (0, setting as u8 | (uncertainty as u8) << 2, [written.0, wanted.0, start])
@@ -95,16 +92,9 @@ impl Durability {
         put(out, kind::DURABILITY, flags, &[self.term.0, index, wanted, start], 0);
     }
 
-    /// Decodes a complete frame. Returns `None` for a frame of another kind.
-    ///
-    /// # Errors
-    /// The checksum, the flags or the body is invalid.
+    /// Decodes the flags and the body of a frame.
     #[inline]
-    pub fn decode_frame(bytes: &[u8]) -> Result<Option<Durability>, DecodeError> {
-        if bytes.get(8) != Some(&kind::DURABILITY) {
-            return Ok(None);
-        }
-        let (_, flags, body) = frame::open(bytes)?;
+    pub(super) fn decode(flags: u8, body: &[u8]) -> Result<Durability, DecodeError> {
         let level = |bits: u8| {
             Level::ALL.get(usize::from(bits)).copied().ok_or(DecodeError::Invalid("frame flags"))
         };
@@ -112,12 +102,13 @@ impl Durability {
         let level = level(flags >> 2 & 3)?;
         let [term, index, wanted, start] = fields(body)?;
         let (index, wanted) = (LogIndex(index), LogIndex(wanted));
-        let notice = match flags & 3 {
-            0 => Notice::Progress { setting, uncertainty, written: index, wanted, start },
-            1 => Notice::Policy { wanted, start, target: index },
-            2 => Notice::Vote { claim: index },
-            _ => Notice::PreVote { claim: index },
+        let notice = match (flags & 3, flags >> 4, wanted.0, start) {
+            (0, ..) => Notice::Progress { setting, uncertainty, written: index, wanted, start },
+            (1, 0, ..) => Notice::Policy { wanted, start, target: index },
+            (2, 0, 0, 0) => Notice::Vote { claim: index },
+            (3, 0, 0, 0) => Notice::PreVote { claim: index },
+            _ => return Err(DecodeError::Invalid("unused field")),
         };
-        Ok(Some(Durability { term: leader_term(term)?, level, notice }))
+        Ok(Durability { term: leader_term(term)?, level, notice })
     }
 }

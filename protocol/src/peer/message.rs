@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use super::durability::Durability;
 use super::forward::{Forward, ForwardReport};
 use crate::batch::Batch;
-use crate::types::{LogIndex, Term};
+use crate::types::{LogIndex, LogTimeMs, Term};
 
 /// A message from one node to another. The connection identifies both.
 ///
@@ -12,7 +13,8 @@ use crate::types::{LogIndex, Term};
 /// `term` replies, if at all, with its own term, and a receiver with a lower one adopts it (Raft
 /// paper, section 5.1). The exceptions are [`PreVoteRequest`](Message::PreVoteRequest) and granted
 /// [`PreVoteReply`](Message::PreVoteReply) messages, whose term no node has entered yet, and a
-/// `VoteRequest` that arrives while a leader is alive.
+/// `VoteRequest` that arrives while a leader is alive. `Lease`, `Durability` and `Time` change
+/// neither the term nor the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// Asks whether the receiver would grant a vote (Raft thesis, section 9.6). Changes no state.
@@ -205,6 +207,17 @@ pub enum Message {
         /// The length of the file's prefix that is on the member's disk.
         offset: u64,
     },
+    /// Obtains or grants the leader's read lease.
+    Lease(Lease),
+    /// Confirms entries before they are synced.
+    Durability(Durability),
+    /// The leader's log time. Sent only to a member that accepts cluster version 12.
+    Time {
+        /// The leader's term.
+        term: Term,
+        /// The log time that a batch would have got when the leader sent this message.
+        time: LogTimeMs,
+    },
 }
 
 /// A chunk of a snapshot file. The file's own checksums protect the bytes, and the receiver
@@ -243,6 +256,21 @@ pub struct Append {
     pub batches: Vec<Batch>,
 }
 
+/// A leader's request for a promise, or a member's promise, not to elect another leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// Whether this is the promise.
+    pub is_promise: bool,
+    /// The leader's term.
+    pub term: Term,
+    /// The leader's monotonic clock before it sent the request. The promise repeats it.
+    pub monotonic_ns: u64,
+    /// The leader's wall clock at that time. The promise repeats it.
+    pub wall_ms: u64,
+    /// The duration of the promise, which may be shorter than the requested one.
+    pub duration_ms: u64,
+}
+
 /// One of two connections to a peer, so that heartbeats never queue behind bulk data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
@@ -273,6 +301,9 @@ impl Message {
             | Message::DurableReply { term, .. }
             | Message::SnapshotChunk(SnapshotChunk { term, .. })
             | Message::SnapshotAck { term, .. }
+            | Message::Lease(Lease { term, .. })
+            | Message::Durability(Durability { term, .. })
+            | Message::Time { term, .. }
             | Message::StateHashRequest { term, .. }
             | Message::StateHashReply { term, .. }
             | Message::Forward(Forward { term, .. })

@@ -5,34 +5,25 @@
 //! - [`wire`] encodes and decodes messages, and [`frame`] delimits frames.
 //! - [`handshake`] runs on each connection before the first message.
 
-mod control;
 mod durability;
 mod forward;
 pub mod frame;
 pub mod handshake;
 mod introduction;
-mod lease;
 mod message;
 mod presence;
 mod rejection;
 mod secret;
-mod time;
 mod trace;
 pub mod wire;
 
-#[doc(hidden)]
-pub use control::Control;
-#[doc(hidden)]
 pub use durability::{Durability, Level, Notice};
 pub use forward::{Forward, ForwardReport};
 pub use introduction::Introduction;
-#[doc(hidden)]
-pub use lease::Lease;
-pub use message::{Append, Lane, Message, SnapshotChunk};
+pub use message::{Append, Lane, Lease, Message, SnapshotChunk};
 pub use presence::{NamedClient, NamedClients, PRESENCE_BYTES_MAX, Presence, Row};
 pub use rejection::{Reason, Rejection};
 pub use secret::{SECRET_BYTES_MIN, Secret};
-pub use time::LeaderTime;
 pub use trace::Trace;
 
 /// The newest supported version of the peer protocol.

@@ -11,7 +11,6 @@ pub const PRESENCE_BYTES_MAX: usize = 32 << 20;
 
 /// Changes of the sender's table, and requests and replies about them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[non_exhaustive]
 pub struct Presence {
     /// Whether the receiver first clears its copy of the sender's table.
     #[prost(bool, tag = 1)]

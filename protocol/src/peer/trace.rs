@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use super::durability::{Durability, Notice};
 use super::forward::{Forward, ForwardReport};
-use super::message::{Append, Message, SnapshotChunk};
+use super::message::{Append, Lease, Message, SnapshotChunk};
 use crate::batch::Batch;
 use crate::types::NodeId;
 
@@ -114,6 +115,27 @@ impl fmt::Display for Trace<'_> {
                 "STATE_DIFFERS term={term} leader={from} index={index} hash={hash:016x} \
                  majority={is_majority}"
             ),
+            Message::Lease(Lease { is_promise, term, duration_ms, .. }) => write!(
+                f,
+                "LEASE term={term} from={from} promise={is_promise} duration_ms={duration_ms}"
+            ),
+            Message::Durability(Durability { term, level, notice }) => {
+                write!(f, "DURABILITY term={term} from={from} level={} {notice}", level.name())
+            }
+            Message::Time { term, time } => {
+                write!(f, "TIME term={term} leader={from} time={}", time.0)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Notice::Progress { written, .. } => write!(f, "purpose=progress index={written}"),
+            Notice::Policy { target, .. } => write!(f, "purpose=policy index={target}"),
+            Notice::Vote { claim } => write!(f, "purpose=vote index={claim}"),
+            Notice::PreVote { claim } => write!(f, "purpose=pre-vote index={claim}"),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use kvorum_config::SettingFlags;
+use kvorum_config::ServeFlags;
 use kvorum_server::new_secret;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
@@ -44,7 +44,7 @@ pub(crate) struct NodeFlags {
     #[arg(long, value_name = "PID")]
     parent: i32,
     #[command(flatten)]
-    serve: SettingFlags,
+    serve: ServeFlags,
 }
 
 /// Runs a node that ends when the demo does, however that ends.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use kvorum_client::database;
 use kvorum_client::greeting::Home;
 use kvorum_client::route::{
-    End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Router, Step, Verdict,
+    End, EndReason, Heard, Kind, NodeIndex, RetryState, Router, Step, Verdict,
 };
 use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 use kvorum_machine::polling::pause_until;
@@ -196,12 +196,12 @@ impl Link {
         let mut deadline = Instant::now() + self.options.timeout;
         let (kind, level) = match request {
             Request::Write(_) => (Kind::Write { may_repeat: false }, self.write_quorum),
-            Request::Read(_) => (Kind::Read(ReadFrom::Leader), self.read_quorum),
+            Request::Read(_) => (Kind::Read(client::ReadFrom::Leader), self.read_quorum),
             // A retry would make the new leader transfer leadership again.
             Request::Transfer { to: None } | Request::ChangeMembers { .. } => {
                 (Kind::Write { may_repeat: false }, None)
             }
-            _ => (Kind::Read(ReadFrom::Leader), None),
+            _ => (Kind::Read(client::ReadFrom::Leader), None),
         };
         // The router prefers the leader, so mark the current server as the leader to stay with it.
         if let Some(node) = self.at {

@@ -2,9 +2,7 @@
 
 use std::path::PathBuf;
 
-use kvorum_config::{
-    CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags, resident_max_of,
-};
+use kvorum_config::{CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags};
 use kvorum_protocol::{Member, MemberList, NodeId};
 
 use super::{RestoreError, RestoreFlags, Spill};
@@ -72,10 +70,10 @@ impl NewNode {
             }
             None => Config::new(&raw)?,
         };
+        let resident_max = resident_max.or(config.resident_max);
         let Config { id, data, members: list, .. } = config;
         let members = list.map_or_else(|| members(id, Vec::new()), Ok)?;
         let data = flags.data.clone().unwrap_or(data);
-        let resident_max = resident_max.or(resident_max_of(&raw)?);
         Ok(NewNode { id, data, members, has_join, groups, voters, resident_max })
     }
 

@@ -17,8 +17,9 @@ use super::check::{check, check_read_quorum, check_write_quorum};
 use super::cluster::{CallResult, Cluster};
 use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
+use super::read_from::ReadFrom;
 use super::reply::Reply;
-use super::route::{Kind, ReadFrom, RetryState};
+use super::route::{Kind, RetryState};
 
 pub(crate) use keyspace::split;
 pub(crate) use reach::Reach;

@@ -12,7 +12,8 @@ use super::{Calls, Reach, Scope, wrong_answer};
 use crate::cluster::{Cluster, Store, View};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::CallOptions;
-use crate::route::{ReadFrom, Tried};
+use crate::read_from::ReadFrom;
+use crate::route::Tried;
 use crate::value::Value;
 
 /// The delay before a call is repeated with an unchanged map, as during a handover.

@@ -273,7 +273,7 @@ impl Cluster {
         match asked.as_ref().map_err(Error::cause) {
             Err(Cause::NoServer(Failure::OtherCluster { .. } | Failure::NotIntroduced)) => {
                 let home = self.home.elsewhere();
-                let pool = Pool::at_home(server, &home, 1, self.options.idle_timeout);
+                let pool = Pool::new(server, &home, 1, self.options.idle_timeout);
                 self.ask_at(&pool, request, deadline)
             }
             _ => asked,
@@ -319,7 +319,7 @@ impl Cluster {
         let mut state = self.lock();
         match state.router.find(server) {
             Some(node) => state.pool(node, &self.home, &self.options),
-            None => Arc::new(Pool::at_home(server, &self.home, 1, self.options.idle_timeout)),
+            None => Arc::new(Pool::new(server, &self.home, 1, self.options.idle_timeout)),
         }
     }
 
@@ -341,7 +341,7 @@ impl State {
         }
         let pool = self.pools[node.0].get_or_insert_with(|| {
             let address = self.router.address(node);
-            Arc::new(Pool::at_home(address, home, options.connections_max, options.idle_timeout))
+            Arc::new(Pool::new(address, home, options.connections_max, options.idle_timeout))
         });
         Arc::clone(pool)
     }

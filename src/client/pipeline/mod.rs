@@ -51,7 +51,7 @@
 
 mod groups;
 mod link;
-pub mod plan;
+mod plan;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

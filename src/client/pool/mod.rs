@@ -59,14 +59,8 @@ struct State {
 impl Pool {
     /// Creates an empty pool for `HOST:PORT` with up to `connections_max` connections, at least
     /// one. CAVEAT: [retired](Taken::retire) connections that are still in use do not count towards
-    /// the limit.
-    #[must_use]
-    pub fn new(address: &str, connections_max: usize, idle_timeout: Duration) -> Pool {
-        Pool::at_home(address, &Home::default(), connections_max, idle_timeout)
-    }
-
-    /// Like `new`, but the server must belong to `home`'s cluster.
-    pub(super) fn at_home(
+    /// the limit. The server must belong to `home`'s cluster.
+    pub(super) fn new(
         address: &str,
         home: &Home,
         connections_max: usize,
@@ -89,8 +83,8 @@ impl Pool {
     }
 
     /// How many connections there are.
-    #[must_use]
-    pub fn connections(&self) -> usize {
+    #[cfg(test)]
+    fn connections(&self) -> usize {
         self.lock().links.iter().filter(|link| link.is_of_use()).count()
     }
 

@@ -37,7 +37,7 @@ impl Server {
                 thread::spawn(move || script(Peer { stream: stream.unwrap(), input: Vec::new() }));
             }
         });
-        let pool = Pool::new(&address, connections_max, Duration::from_secs(60));
+        let pool = Pool::new(&address, &Home::default(), connections_max, Duration::from_secs(60));
         Server { pool, accepted }
     }
 
@@ -470,10 +470,10 @@ fn a_refused_connection_fails_at_once() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
-    let pool = Pool::new(&address, 3, PATIENCE);
+    let pool = Pool::new(&address, &Home::default(), 3, PATIENCE);
     let now = Instant::now();
     let failure = pool.take(now, now + PATIENCE).unwrap_err();
     assert_eq!(failure, Failure::Io(std::io::ErrorKind::ConnectionRefused));
-    let pool = Pool::new("no port", 3, PATIENCE);
+    let pool = Pool::new("no port", &Home::default(), 3, PATIENCE);
     assert_eq!(pool.take(now, now + PATIENCE).unwrap_err(), Failure::Unresolved);
 }

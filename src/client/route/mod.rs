@@ -19,9 +19,6 @@ pub use retry::{
     Advice, End, EndReason, Found, Heard, Kind, RetryState, Search, Step, Target, Verdict,
 };
 pub(crate) use retry::{is_too_late, timeout_reason};
-pub use router::{NODES_MAX, NodeIndex, ReadFrom, Router};
+pub use router::{NODES_MAX, NodeIndex, Router};
 pub use sequences::{Numbered, Sequences};
 pub use tried::Tried;
-
-/// The released name of [`RetryState`].
-pub use retry::RetryState as Course;

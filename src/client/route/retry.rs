@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::ErrorCode;
 
-use super::router::{NodeIndex, ReadFrom, Router};
+use super::router::{NodeIndex, Router};
 use super::tried::Tried;
+use crate::read_from::ReadFrom;
 
 /// The type of a call, which determines its routing and retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +128,6 @@ impl RetryState {
     }
 
     /// Moves the deadline, for a call that has waited at a server on purpose.
-    #[doc(hidden)]
     pub fn extend_to(&mut self, deadline: Instant) {
         self.deadline = deadline;
     }

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::tried::Tried;
+use crate::read_from::ReadFrom;
 
 /// The maximum number of tracked servers: enough for the largest cluster, the seed servers and some
 /// former members. It bounds the memory that servers can consume by naming other servers.
@@ -25,22 +26,6 @@ const EXPLORE_ONE_IN: u32 = 64;
 
 /// The minimum interval between MEMBERS requests while none has been answered.
 const MEMBERS_ASK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Where reads go.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadFrom {
-    /// To the leader, which answers linearizable reads with one quorum round trip.
-    #[default]
-    Leader,
-    /// To a random member.
-    Random,
-    /// To each member in turn.
-    RoundRobin,
-    /// To the member with the fewest requests of this client in flight.
-    LeastLoaded,
-    /// To the member with the shortest round trip, as this client has measured it.
-    Nearest,
-}
 
 /// Identifies a server in its [`Router`]. Never reused for another address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -64,7 +64,8 @@ pub(super) fn notify(keys: &mut dyn KeyspaceMut, kind: Kind, event: &'static str
         Kind::SortedSet => Class::SortedSet,
         Kind::List => Class::List,
         Kind::Stream => Class::Stream,
-        Kind::Array | Kind::Json | Kind::Bloom => return keys.notify_of(kind, event, key),
+        Kind::Array => Class::Array,
+        Kind::Json | Kind::Bloom => Class::Module,
     };
     keys.notify(class, event, key);
 }

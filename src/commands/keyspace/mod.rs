@@ -385,11 +385,6 @@ pub trait KeyspaceMut: Keyspace {
         let _ = (class, name, key);
     }
 
-    /// Like [`notify`](KeyspaceMut::notify), for a kind that the released [`Class`] lacks.
-    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
-        let _ = (kind, name, key);
-    }
-
     /// Publishes a message to a channel's subscribers on all nodes. Does not change the state.
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         let _ = (channel, message, is_sharded);

@@ -11,7 +11,7 @@ use clap::{ArgAction, Args as _};
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
-use super::{ServeFlags, SettingFlags, closest_name, redacted, setting_of_redis};
+use super::{ServeFlags, closest_name, redacted, setting_of_redis};
 
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";
@@ -95,29 +95,17 @@ impl Given {
 }
 
 impl RawConfig {
-    /// Like [`RawConfig::gather_all`], with only the flags of release 0.1.2.
-    ///
-    /// # Errors
-    /// As `gather_all`.
-    pub fn gather(
-        flags: &ServeFlags,
-        environment: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<RawConfig, ConfigError> {
-        let flags = SettingFlags { base: flags.clone(), ..SettingFlags::default() };
-        RawConfig::gather_all(&flags, environment)
-    }
-
     /// Merges the flags, the variables of the environment, and the file that `--config` or
     /// `KVORUM_CONFIG` names.
     ///
     /// # Errors
     /// The file is unreadable or not TOML, a name is unknown, or a value has the wrong type.
-    pub fn gather_all(
-        flags: &SettingFlags,
+    pub fn gather(
+        flags: &ServeFlags,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<RawConfig, ConfigError> {
         let (mut raw, mut from_file, mut defaults): (Self, Self, Self) = Default::default();
-        let mut config = flags.base.config.clone();
+        let mut config = flags.config.clone();
         for (key, words) in flags.words() {
             if !words.is_empty() {
                 raw.give(key, words.to_vec(), Origin::Flag { name: key.replace('_', "-") });
@@ -148,7 +136,6 @@ impl RawConfig {
     }
 
     /// Removes the setting `join`, which a restore ignores. Returns whether it named a server.
-    #[doc(hidden)]
     pub fn remove_join(&mut self) -> bool {
         self.remove("join").is_some_and(|join| !join.words.is_empty())
     }
@@ -217,7 +204,7 @@ impl RawConfig {
                 None => ConfigError::Syntax { path, line, message: error.message().to_owned() },
             }
         })?;
-        let flags = SettingFlags::augment_args(clap::Command::new("serve"));
+        let flags = ServeFlags::augment_args(clap::Command::new("serve"));
         for (key, value) in table.get_ref() {
             let name = key.get_ref();
             let origin = Origin::File {
@@ -271,7 +258,7 @@ fn is_redis_directive(line: &str) -> bool {
 
 /// The name of the setting, if one has this name.
 fn setting(name: &str) -> Option<&'static str> {
-    let flags = SettingFlags::default();
+    let flags = ServeFlags::default();
     flags.words().into_iter().find_map(|(key, _)| (key == name).then_some(key))
 }
 
@@ -297,7 +284,7 @@ fn kind(flags: &clap::Command, key: &str) -> Kind {
 
 /// Returns the setting that an unknown name most likely means.
 fn nearest(name: &str) -> Option<&'static str> {
-    let keys: Vec<&str> = SettingFlags::default().words().into_iter().map(|(key, _)| key).collect();
+    let keys: Vec<&str> = ServeFlags::default().words().into_iter().map(|(key, _)| key).collect();
     setting_of_redis(name).or_else(|| closest_name(name, &keys))
 }
 

@@ -87,14 +87,6 @@ impl World {
                     self.nodes[other].receive(&now, from, message).unwrap();
                 }
             }
-            for (to, frame) in out.controls.drain(..) {
-                let other = usize::from(to.0) - 1;
-                if self.is_up[other] {
-                    let now = self.now(other);
-                    let from = NodeId(u16::try_from(at + 1).unwrap());
-                    self.nodes[other].receive_control(&now, from, frame);
-                }
-            }
         }
     }
 

@@ -16,8 +16,7 @@ mod values;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::peer::Control;
-use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_protocol::LogIndex;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Tier;
 
@@ -121,20 +120,6 @@ impl Node {
         }
         node.follow_raft();
         node
-    }
-
-    /// Handles a control frame of a member.
-    pub fn receive_control(&mut self, now: &Now, from: NodeId, frame: Control) {
-        let raft = &mut self.replicated.raft;
-        match frame {
-            Control::Lease(lease) => {
-                if let Some(read_lease) = raft.read_lease() {
-                    read_lease.receive(from, lease);
-                }
-            }
-            Control::Durability(frame) => raft.sync_state_mut().receive_durability(from, frame),
-            Control::Time(frame) => raft.receive_log_time(now, from, frame),
-        }
     }
 
     /// Runs the timers and the background work. Call it in every turn, and by

@@ -54,6 +54,22 @@ impl Node {
     /// # Errors
     /// When no correct node would send the message. The shell must close the connection.
     pub fn receive(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
+        let raft = &mut self.replicated.raft;
+        match message {
+            Message::Lease(lease) => {
+                if let Some(read_lease) = raft.read_lease() {
+                    read_lease.receive(from, lease);
+                }
+            }
+            Message::Durability(frame) => raft.sync_state_mut().receive_durability(from, frame),
+            Message::Time { term, time } => raft.receive_log_time(now, from, term, time),
+            other => return self.accept(now, from, other),
+        }
+        Ok(())
+    }
+
+    /// Handles a message that may change the term or the leader.
+    fn accept(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
         let is_current = self.replicated.raft.accept(now, from, &message)?;
         self.follow_raft();
         if !is_current {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::limits::VOTERS_MAX;
-use kvorum_protocol::peer::{Control, LeaderTime, Message};
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId, Term};
 
 use crate::raft::Raft;
@@ -290,8 +290,8 @@ impl Local {
         let is_accepted = self.versions.get(&to).is_some_and(|it| Rules::of(*it).shares_log_time);
         if is_accepted && self.election.leader() == Some(self.config.id) {
             let time = self.log_time(&self.last_now(), NEWEST);
-            let frame = Control::Time(LeaderTime { term: self.election.term(), time });
-            self.outbox.ready.controls.push((to, frame));
+            let term = self.election.term();
+            self.outbox.ready.messages.push((to, Message::Time { term, time }));
         }
     }
 
@@ -402,11 +402,17 @@ impl Raft {
     }
 
     /// Handles a TIME frame. It changes neither the term nor the leader.
-    pub(crate) fn receive_log_time(&mut self, now: &Now, from: NodeId, frame: LeaderTime) {
+    pub(crate) fn receive_log_time(
+        &mut self,
+        now: &Now,
+        from: NodeId,
+        term: Term,
+        time: LogTimeMs,
+    ) {
         let Local { election, clocks, .. } = &mut self.local;
-        if frame.term == election.term() && election.leader() == Some(from) {
+        if term == election.term() && election.leader() == Some(from) {
             // The time may go back: the leader's clock may have been corrected before any entry.
-            clocks.of_leader = Some((frame.term, Reading { ms: frame.time.0, at: now.monotonic }));
+            clocks.of_leader = Some((term, Reading { ms: time.0, at: now.monotonic }));
         }
     }
 }

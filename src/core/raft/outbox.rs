@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::peer::{Control, Durability, Message, SnapshotChunk};
+use kvorum_protocol::peer::{Durability, Message, SnapshotChunk};
 use kvorum_protocol::{Batch, LogIndex, Lsn, NodeId, Term};
 
 use crate::raft::log::LogEnd;
@@ -92,7 +92,6 @@ pub struct SnapshotPart {
 pub(crate) struct Ready {
     pub(crate) records: Vec<(Lsn, Record)>,
     pub(crate) messages: Vec<(NodeId, Message)>,
-    pub(crate) controls: Vec<(NodeId, Control)>,
     pub(crate) fetches: Vec<Fetch>,
     pub(crate) snapshot_fetches: Vec<SnapshotFetch>,
     /// Snapshot chunks received from the leader.
@@ -152,7 +151,7 @@ impl Outbox {
             self.ready.messages.push((to, message));
         }
         while let Some((_, to, frame)) = self.notices.pop_front_if(|held| held.0 <= durable) {
-            self.ready.controls.push((to, Control::Durability(frame)));
+            self.ready.messages.push((to, Message::Durability(frame)));
         }
     }
 }

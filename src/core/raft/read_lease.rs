@@ -23,7 +23,7 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::peer::{Control, Lease};
+use kvorum_protocol::peer::{Lease, Message};
 
 use crate::raft::Raft;
 use crate::raft::leading::Leading;
@@ -105,8 +105,8 @@ impl Leading {
         local
             .outbox
             .ready
-            .controls
-            .extend(voters.map(|member| (member.id, Control::Lease(request))));
+            .messages
+            .extend(voters.map(|member| (member.id, Message::Lease(request))));
     }
 }
 
@@ -151,7 +151,7 @@ impl ReadLease<'_> {
             raft.local.promise_end = Some(now.monotonic.after(duration));
             let duration_ms = request.duration_ms.min(milliseconds(duration));
             let promise = Lease { is_promise: true, duration_ms, ..request };
-            raft.local.outbox.ready.controls.push((leader, Control::Lease(promise)));
+            raft.local.outbox.ready.messages.push((leader, Message::Lease(promise)));
         }
     }
 

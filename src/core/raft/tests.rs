@@ -1,7 +1,6 @@
 //! Elections and replication among three members, without a state machine.
 
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
-use kvorum_protocol::peer::Control;
 use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
 
 use super::*;
@@ -113,17 +112,15 @@ impl Cluster {
             raft.log_mut().mark_stored(last, if is_unsynced { synced } else { last });
         }
         for (to, message) in std::mem::take(&mut raft.ready().messages) {
-            let is_lost = isolated == Some(id) || isolated == Some(to);
-            if !is_lost && self.member(to).accept(&now, id, &message).unwrap() {
-                self.member(to).step(id, message).unwrap();
+            if isolated == Some(id) || isolated == Some(to) {
+                continue;
             }
-        }
-        for (to, frame) in std::mem::take(&mut self.member(id).ready().controls) {
-            if let Control::Durability(frame) = frame
-                && isolated != Some(id)
-                && isolated != Some(to)
-            {
-                self.member(to).sync_state_mut().receive_durability(id, frame);
+            let raft = self.member(to);
+            match message {
+                Message::Durability(frame) => raft.sync_state_mut().receive_durability(id, frame),
+                Message::Lease(_) | Message::Time { .. } => {}
+                _ if raft.accept(&now, id, &message).unwrap() => raft.step(id, message).unwrap(),
+                _ => {}
             }
         }
     }

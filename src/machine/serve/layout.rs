@@ -170,7 +170,7 @@ impl Layout {
         let mut values = self.settings.values.clone();
         let mut set = |key, value: String| values.insert(key, vec![value]);
         set("machine_group", group.to_string());
-        set("machine_members", self.settings.members.to_string());
+        set("machine_members", base.processes.to_string());
         set("machine_adopted", self.state.is_adopted.to_string());
         set("machine_secret_file", self.secret_file().display().to_string());
         if let Some(peers) = self.adopted_peers(group).filter(|_| origin == Origin::Data) {

@@ -67,7 +67,7 @@ enum Event {
 pub fn run(settings: MachineSettings) -> Result<(), Error> {
     trust_own_certificate();
     let (manager, (sender, events)) = (ServiceManager::from_environment(), channel());
-    settings.log_memory_plan();
+    settings.base.log_memory_plan();
     let memory = MemoryTable::create(settings.base.memory_bytes_max);
     let memory = memory.map_err(system("create the memory table"))?;
     let processes = Arc::new(Processes::new(manager.clone(), sender.clone(), memory));

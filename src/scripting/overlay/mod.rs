@@ -38,12 +38,6 @@ enum Notification {
         name: &'static str,
         key: Box<[u8]>,
     },
-    /// A keyspace event of a kind without a class.
-    OfKind {
-        kind: Kind,
-        name: &'static str,
-        key: Box<[u8]>,
-    },
     Published {
         channel: Box<[u8]>,
         message: Box<[u8]>,
@@ -232,7 +226,6 @@ impl<'a> WriteOverlay<'a> {
             state.select(*database);
             match notification {
                 Notification::Named { class, name, key } => state.notify(*class, name, key),
-                Notification::OfKind { kind, name, key } => state.notify_of(*kind, name, key),
                 Notification::Published { channel, message, is_sharded } => {
                     state.publish(channel, message, *is_sharded);
                 }
@@ -615,12 +608,6 @@ impl KeyspaceMut for WriteOverlay<'_> {
             self.notifications
                 .push((self.database, Notification::Named { class, name, key: key.into() }));
         }
-    }
-
-    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
-        self.hold(CHANGE_BYTES + 3 * key.len(), 0);
-        self.notifications
-            .push((self.database, Notification::OfKind { kind, name, key: key.into() }));
     }
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, OnceLock};
 
-use kvorum_config::Settings;
+use kvorum_config::Config;
 use kvorum_console::{Connector, Guard, Network, Pages, PublishedMap, PublishedUsers};
 use kvorum_http::{Exchange, Response};
 use kvorum_tls::ClientFiles;
@@ -78,10 +78,9 @@ pub struct Console {
 pub fn open(
     listener: Listener,
     guard: Guard,
-    settings: &Settings,
+    config: &Config,
     monitor: MonitorHandle,
 ) -> io::Result<Console> {
-    let config = &settings.base;
     let (clients, to_clients) = Listener::local()?;
     let (etcd, to_etcd) = config.etcd_port.is_some().then(Listener::local).transpose()?.unzip();
     let (users, map) = (PublishedUsers::default(), PublishedMap::default());
@@ -89,9 +88,9 @@ pub fn open(
     let network = Network {
         clients: Box::new(to_clients),
         etcd: to_etcd.map(|it| Box::new(it) as _),
-        memcached_database: settings.memcached.as_ref().map(|port| port.database),
+        memcached_database: config.memcached.as_ref().map(|port| port.database),
         consul_database: Arc::clone(&consul_database),
-        has_catalog: settings.consul.listen.is_some() || settings.consul.dns_listen.is_some(),
+        has_catalog: config.consul.listen.is_some() || config.consul.dns_listen.is_some(),
         map: map.clone(),
         tls: tls_of(config)
             .map(|it| ClientFiles { authority: it.authority, identity: it.identity }),

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kvorum_config::Settings;
+use kvorum_config::Config;
 use kvorum_core::Node;
 use kvorum_core::limits::{FileUse, HostLimits};
 use kvorum_replica::budget::{Budget, Volume, Volumes, rounded};
@@ -41,15 +41,15 @@ enum Source {
 
 impl Disks {
     /// Starts to follow the file systems of the data directory.
-    pub fn open(settings: &Settings) -> io::Result<Disks> {
-        let source = match &settings.supervised {
+    pub fn open(config: &Config) -> io::Result<Disks> {
+        let source = match &config.supervised {
             Some(member) => {
                 let table = MemoryTable::inherit()?;
                 Source::Machine { table, group: member.group, published: [u64::MAX; 2] }
             }
-            None => Source::Thread(start_thread(&settings.base.data)?),
+            None => Source::Thread(start_thread(&config.data)?),
         };
-        let resident_max = settings.resident_max.map(|bytes| bytes as u64);
+        let resident_max = config.resident_max.map(|bytes| bytes as u64);
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let sharing = Default::default();
         Ok(Disks { source, measurement: None, volumes: None, resident_max, boot_id, sharing })

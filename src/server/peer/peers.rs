@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Control, Lane, Message, Presence, Reason, Rejection};
+use kvorum_protocol::peer::{Lane, Message, Presence, Reason, Rejection};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use kvorum_storage::LogTail;
 use kvorum_storage::disk::Disk;
@@ -295,15 +295,6 @@ impl Peers {
         }
     }
 
-    /// Queues a frame on the control lane, or drops it if the member is not connected.
-    pub fn send_control(&mut self, to: NodeId, frame: &Control) {
-        let id = self.routes.get(&to).and_then(|route| route.open_link(Lane::Control));
-        if let Some(link) = id.and_then(|id| self.links.get_mut(&id)) {
-            link.outbox.append(|out| frame.encode_frame(out));
-            mark_dirty(link, &mut self.dirty);
-        }
-    }
-
     /// Records the durable log tail, and reports a higher term to the other members.
     pub fn set_durable(&mut self, durable: LogTail) {
         let has_term = durable.term > self.durable.term;
@@ -413,10 +404,6 @@ impl Peers {
         let from = caller.member;
         if let Some(presence) = Presence::decode_frame(frame)? {
             self.presence.push((from, link.id, presence));
-            return Ok(());
-        }
-        if let Some(control) = Control::decode_frame(frame)? {
-            node.receive_control(now, from, control);
             return Ok(());
         }
         match wire::decode(frame)? {

@@ -32,15 +32,13 @@ use crate::workers::archive::ArchiveStatus;
 use crate::workers::snapshots::SnapshotRequest;
 use crate::workers::values::ValueHost;
 use crate::workers::wal::SyncTimes;
-use kvorum_config::{Config, RedisSettings};
+use kvorum_config::Config;
 
 /// The process-wide state that all connections share.
 #[derive(Debug)]
 pub struct ServerContext {
-    /// The settings that INFO and CONFIG GET show.
+    /// The node's settings.
     pub config: Config,
-    /// The further settings for Redis clients.
-    pub redis: RedisSettings,
     /// 40 hexadecimal digits, drawn at start.
     pub run_id: String,
     /// This node's client address, with the actual port.
@@ -104,7 +102,6 @@ impl ServerContext {
             advertises_local_address: kvorum_config::is_wildcard(&address),
             shards: Shards::new(&address),
             address,
-            redis: RedisSettings::default(),
             resp_port: None,
             memcached: None,
             discovery: Discovery::default(),

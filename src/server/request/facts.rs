@@ -65,8 +65,8 @@ pub fn with_facts<R>(
         *bytes += READ_BUFFER_BYTES as u64;
     }
     let (presence, is_one_server) = (&turn.pubsub.subscribers.presence, mode == Mode::Standalone);
-    let is_anonymous = mode == Mode::Sentinel && turn.server.redis.sentinel_anonymous;
-    let is_only_master = is_one_server && turn.server.redis.reports_master;
+    let is_anonymous = mode == Mode::Sentinel && turn.server.config.sentinel_anonymous;
+    let is_only_master = is_one_server && turn.server.config.reports_master;
     let access = &client.access;
     let may_read = |database, key: &[u8]| access.passes(|user| user.may_read(database, key));
     let sees_channel = |name: &&[u8]| access.passes(|user| user.sees_channel(name));

@@ -37,7 +37,7 @@ use crate::request::ServerContext;
 use crate::shards::machine_password;
 use crate::signals::{CertificateCheck, ControlReceiver, ControlSender, Loaded};
 use crate::workers::archive::ArchiveSettings;
-use kvorum_config::{Config, Settings, TlsMode};
+use kvorum_config::{Config, TlsMode};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,33 +73,26 @@ impl Prepared {
     ///
     /// # Errors
     /// A system call fails.
-    pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
-        let disks = Disks::open(&settings).map_err(ServeError::system("measure the disk"))?;
-        let config = settings.base.clone();
-        warn_of_tiny_memory(&config);
-        let address = self.client_address(&config)?;
-        let advertised = self.ports.advertised(&config, &address);
+    pub fn assemble(mut self, config: &Config, shared: Shared) -> Result<Reactor, ServeError> {
+        let disks = Disks::open(config).map_err(ServeError::system("measure the disk"))?;
+        warn_of_tiny_memory(config);
+        let address = self.client_address(config)?;
+        let advertised = self.ports.advertised(config, &address);
         let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
-        let guesses = settings.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
-        let mut peers = self.peers_config(&config, &address, guesses)?;
+        let guesses = config.supervised.as_ref().map(|it| it.peers.clone()).unwrap_or_default();
+        let mut peers = self.peers_config(config, &address, guesses)?;
         let Prepared { credentials, opened, mut ports, connections_max, .. } = self;
         let Opened { disk, data, start, values } = opened;
         let undecided = data.recovery.undecided_users();
-        warn_of_shared_eviction(&settings);
-        let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
-        warn_of_old_version(&config, &node);
-        warn_of_bootstrap(&settings, &node);
-        configure(&mut node, &settings);
-        let snapshots = snapshots_config(
-            &config,
-            settings.incremental_snapshots,
-            &*disk,
-            data.snapshots,
-            data.log_bytes,
-        );
+        warn_of_shared_eviction(config);
+        let mut node = Node::new(node_config(config, start), data.recovery, data.writer.room());
+        warn_of_old_version(config, &node);
+        warn_of_bootstrap(config, &node);
+        configure(&mut node, config);
+        let snapshots = snapshots_config(config, &*disk, data.snapshots, data.log_bytes);
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
-        let interval = settings.archive_interval;
+        let interval = config.archive_interval;
         let archive = config.archive_dir.clone().map(|path| ArchiveSettings {
             path,
             config: archive,
@@ -115,15 +108,14 @@ impl Prepared {
         }
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, undecided);
-        let mut server = ServerContext::new(config, address, connections_max, audit, users);
-        protect(&mut server, &settings, &ports, &node)?;
+        let mut server = ServerContext::new(config.clone(), address, connections_max, audit, users);
+        protect(&mut server, config, &ports, &node)?;
         if let Some(peers) = &mut peers {
             peers.authentication.follow(&server.users);
         }
-        server.redis = settings.redis;
         server.values = values;
-        server.control.settings.resident_max = settings.resident_max;
-        server.memory_pool = join_memory_pool(&settings, &node)?;
+        server.control.settings.resident_max = config.resident_max;
+        server.memory_pool = join_memory_pool(config, &node)?;
         server.shards.logins.machine_password = credentials.machine_password;
         let (responder, console) =
             ports.http.take().map(|http| (http.responder, http.console)).unzip();
@@ -140,7 +132,7 @@ impl Prepared {
             // The files may have changed during a long start.
             shared.certificates.get_or_init(|| check).submit(None);
         }
-        let endpoints = endpoints::assign(ports, console, &settings, &mut server)?;
+        let endpoints = endpoints::assign(ports, console, config, &mut server)?;
         let group =
             GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, disks, archive };
         Reactor::new(Parts { endpoints, server, group, signals: shared.controls, responder })
@@ -204,16 +196,16 @@ impl Prepared {
 /// out, before this node lets the cluster version rise.
 fn protect(
     server: &mut ServerContext,
-    settings: &Settings,
+    config: &Config,
     ports: &Ports,
     node: &Node,
 ) -> Result<(), ServeError> {
     let is_dns_exposed = ports.dns.as_ref().is_some_and(|dns| is_remote(dns.address));
     server.users.protection = Protection {
-        mode: settings.protected_mode,
+        mode: config.protected_mode,
         is_exposed: ports.are_exposed(),
-        refuses_dns_clients: is_dns_exposed && settings.protects_dns(),
-        ignores_certificates: !settings.tls_cert_login,
+        refuses_dns_clients: is_dns_exposed && config.protects_dns(),
+        ignores_certificates: !config.tls_cert_login,
     };
     server.control.settings.is_protected = server.users.protection.is_on();
     server.users.reload(node);
@@ -224,33 +216,30 @@ fn protect(
 }
 
 /// Applies the settings that are not part of `NodeConfig`.
-fn configure(node: &mut Node, settings: &Settings) {
-    match &settings.supervised {
+fn configure(node: &mut Node, config: &Config) {
+    match &config.supervised {
         Some(member) if member.group != ROOT => node.await_store(),
         Some(member) if !member.is_adopted && node.raft().voters().len() > 1 => {
             node.set_awaits_machines(!has_formed(node));
         }
         _ => {}
     }
-    if settings.reduces_history {
+    if config.reduces_history {
         node.state().history.reduce();
     }
-    node.settings().set_notices(settings.base.notices);
+    node.settings().set_notices(config.notices);
     node.settings().time_writes(clock::monotonic);
 }
 
 /// Joins the memory pool of the node's machine, if it has one.
-fn join_memory_pool(
-    settings: &Settings,
-    node: &Node,
-) -> Result<Option<Box<PoolMember>>, ServeError> {
-    let Some(member) = &settings.supervised else { return Ok(None) };
-    let pool = PoolMember::join(member, settings.resident_max, node);
+fn join_memory_pool(config: &Config, node: &Node) -> Result<Option<Box<PoolMember>>, ServeError> {
+    let Some(member) = &config.supervised else { return Ok(None) };
+    let pool = PoolMember::join(member, config.resident_max, node);
     Ok(Some(Box::new(pool.map_err(ServeError::system("open the machine's memory table"))?)))
 }
 
-fn warn_of_bootstrap(settings: &Settings, node: &Node) {
-    if settings.bootstrap_majority && node.raft().has_data() {
+fn warn_of_bootstrap(config: &Config, node: &Node) {
+    if config.bootstrap_majority && node.raft().has_data() {
         log::warn!(
             "--bootstrap-majority is still set, so this node could form an empty cluster if its \
              volume is missing at a later start; remove the setting"
@@ -266,14 +255,14 @@ fn warn_of_tiny_memory(config: &Config) {
 }
 
 /// Warns if eviction starts late, or can delete data that is unlikely to be a cache.
-fn warn_of_shared_eviction(settings: &Settings) {
-    let Settings { base: config, database_limits: limits, .. } = settings;
-    let memcached = settings.memcached.as_ref();
-    let evicts_all = settings.eviction_policy().evicts_any();
+fn warn_of_shared_eviction(config: &Config) {
+    let limits = &config.database_limits;
+    let memcached = config.memcached.as_ref();
+    let evicts_all = config.evict.evicts_any();
     let is_unbounded = limits.iter().any(|(_, it)| it.evicts() && it.bytes_max.is_none());
-    if (is_unbounded || settings.eviction_policy() != Evict::None)
+    if (is_unbounded || config.evict != Evict::None)
         && config.memory_bytes_max.is_none()
-        && settings.resident_max.is_none()
+        && config.resident_max.is_none()
     {
         log::warn!(
             "without --memory-max, keys are evicted only at the disk limit; set it, unless the \
@@ -308,23 +297,22 @@ fn sync_setting(config: &Config) -> SyncSetting {
 }
 
 /// Builds the core's configuration.
-fn node_config(settings: &Settings, start: Start) -> NodeConfig {
-    let config = &settings.base;
+fn node_config(config: &Config, start: Start) -> NodeConfig {
     NodeConfig {
-        held_version: settings.hold_cluster_version,
-        database_limits: settings.database_limits.clone(),
-        read_lease: settings.read_lease,
+        held_version: config.hold_cluster_version,
+        database_limits: config.database_limits.clone(),
+        read_lease: config.read_lease,
         fsync: sync_setting(config),
         joins: start.joins,
         // A root of machines needs a leader to register them, and serves no keys until all have.
-        bootstraps_with_majority: settings.bootstrap_majority
-            || settings.supervised.as_ref().is_some_and(|it| it.group == ROOT),
+        bootstraps_with_majority: config.bootstrap_majority
+            || config.supervised.as_ref().is_some_and(|it| it.group == ROOT),
         write_quorum: config.write_quorum,
         read_quorum: config.read_quorum,
         quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),
         memory_max: config.memory_bytes_max,
-        physical_bytes: settings.physical_share(),
-        evict: settings.eviction_policy(),
+        physical_bytes: config.physical_share(),
+        evict: config.evict,
         history_bytes: config.history_bytes,
         history_ms: config.history_ms,
         etcd_retention: config.etcd_compaction_retention,
@@ -340,7 +328,6 @@ fn node_config(settings: &Settings, start: Start) -> NodeConfig {
 /// Builds the snapshot configuration.
 fn snapshots_config(
     config: &Config,
-    is_enabled: Option<bool>,
     disk: &dyn Disk,
     kept: Vec<SnapshotInfo>,
     log_bytes: u64,
@@ -352,7 +339,7 @@ fn snapshots_config(
     };
     // A start replays the log, which should not take much longer than loading the keys.
     let log_bytes_min = config.snapshot_log_bytes_min.unwrap_or(INCREMENTAL_LOG_BYTES_MIN);
-    let incremental = IncrementalConfig { is_enabled, log_bytes_min };
+    let incremental = IncrementalConfig { is_enabled: config.incremental_snapshots, log_bytes_min };
     SnapshotsConfig { trigger, sizes: SnapshotSizes::default(), incremental, kept, log_bytes }
 }
 
@@ -379,13 +366,12 @@ impl Credentials {
     ///
     /// # Errors
     /// A file is unreadable or invalid.
-    pub fn read(settings: &Settings) -> Result<Credentials, ServeError> {
-        let config = &settings.base;
-        let machine = settings.supervised.as_ref().map(|it| machine_password(&it.secret_file));
+    pub fn read(config: &Config) -> Result<Credentials, ServeError> {
+        let machine = config.supervised.as_ref().map(|it| machine_password(&it.secret_file));
         let machine_password = machine.transpose().map_err(ServeError::Secret)?;
         let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
         let cluster_secret = secret.map_err(ServeError::Secret)?;
-        let mut certificates = Certificates::new(settings);
+        let mut certificates = Certificates::new(config);
         let tls = certificates.as_mut().map(Certificates::load).transpose();
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
         let password = match &config.password_file {
@@ -393,7 +379,7 @@ impl Credentials {
             None => read_password_variable(),
         };
         let mut password = password.map_err(ServeError::Secret)?;
-        let joins = !config.join.is_empty() && settings.supervised.is_none();
+        let joins = !config.join.is_empty() && config.supervised.is_none();
         let join_password = password.take_if(|_| joins && config.password_file.is_none());
         Ok(Credentials {
             cluster_secret,

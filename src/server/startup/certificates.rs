@@ -11,7 +11,7 @@ use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity,
 use crate::peer;
 use crate::service_manager::Reload;
 use crate::signals::{Control, ControlSender, FileCheck, Loaded};
-use kvorum_config::{Config, Settings, TlsMode, is_wildcard};
+use kvorum_config::{Config, TlsMode, is_wildcard};
 use kvorum_console::ConsoleTls;
 
 /// The certificate files, and their state when last loaded.
@@ -30,16 +30,15 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Takes the file names from `settings`. Returns `None` if no certificate is configured.
-    pub fn new(settings: &Settings) -> Option<Certificates> {
-        let config = &settings.base;
+    /// Takes the file names from `config`. Returns `None` if no certificate is configured.
+    pub fn new(config: &Config) -> Option<Certificates> {
         let Config { tls_cert_file, tls_key_file, tls_ca_cert_file: authority, .. } = config;
         let (certificate, key) = tls_cert_file.clone().zip(tls_key_file.clone())?;
         let files = ServerFiles {
             identity: Identity { certificate, key },
             authority: authority.clone(),
             requires_client_certificate: config.tls_require_client_cert,
-            requires_tls13: settings.requires_tls13,
+            requires_tls13: config.requires_tls13,
         };
         let Config { client_tls, peer_tls, .. } = *config;
         let (seen, expiry_s) = Default::default();
@@ -148,7 +147,7 @@ mod tests {
             client_tls: TlsMode::Optional,
             ..Config::new(&kvorum_config::RawConfig::default()).unwrap()
         };
-        let mut certificates = Certificates::new(&config.into()).unwrap();
+        let mut certificates = Certificates::new(&config).unwrap();
         assert!(certificates.load().unwrap().clients.is_some());
         assert!(certificates.reload_if_changed(false).is_none(), "nothing has changed");
         assert!(certificates.reload_if_changed(true).is_some(), "the reload is forced");

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use kvorum_commands::Mode;
-use kvorum_config::Settings;
+use kvorum_config::Config;
 
 use super::consul;
 use super::error::ServeError;
@@ -24,7 +24,7 @@ use crate::service::{Service, ServiceHandle};
 pub fn assign(
     ports: Ports,
     mut console: Option<Console>,
-    settings: &Settings,
+    config: &Config,
     server: &mut ServerContext,
 ) -> Result<Endpoints, ServeError> {
     let is_shared = server.config.cluster_port.is_some() && ports.cluster.is_none();
@@ -37,7 +37,7 @@ pub fn assign(
     }
     listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
     listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
-    if let Some((listener, memcached)) = ports.memcached.zip(settings.memcached.as_ref()) {
+    if let Some((listener, memcached)) = ports.memcached.zip(config.memcached.as_ref()) {
         let local = listener.local_addr().map_err(ServeError::system("read the Memcached port"))?;
         log::info!("Memcached protocols at {local}, with database {}", memcached.database);
         let port = MemcachedPort { database: memcached.database, statistics: Rc::default() };
@@ -48,14 +48,14 @@ pub fn assign(
     }
     let mut services = Vec::new();
     if let Some(listener) = ports.etcd {
-        let handle = register(&mut services, Etcd::new(settings.etcd.limits()));
+        let handle = register(&mut services, Etcd::new(config.etcd_limits));
         let local = console.as_mut().and_then(|console| console.etcd.take());
         listeners.push((Port::Service(handle.clone()), listener));
         listeners.extend(local.map(|listener| (Port::LocalService(handle), listener)));
     }
-    consul::publish(&settings.consul, server);
+    consul::publish(&config.consul, server);
     if let Some(listener) = ports.consul {
-        let service = consul::service(&settings.consul, &listener, server)?;
+        let service = consul::service(&config.consul, &listener, server)?;
         listeners.push((Port::Service(register(&mut services, service)), listener));
     }
     if let Some(mut dns) = ports.dns {

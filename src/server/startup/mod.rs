@@ -20,4 +20,4 @@ pub use data::join::AskMembers;
 pub use data::repair::{Repaired, repair};
 pub use error::ServeError;
 pub use ports::check_port;
-pub use serve::{serve, serve_with};
+pub use serve::serve;

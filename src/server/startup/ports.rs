@@ -17,7 +17,7 @@ use crate::console::Console;
 use crate::frontends::dns::Dns;
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
-use kvorum_config::{Config, ConsulSettings, PortAddresses, Settings, is_wildcard};
+use kvorum_config::{Config, ConsulSettings, PortAddresses, is_wildcard};
 
 /// How long to retry an unresolvable listen address. When containers start together, DNS may lag
 /// behind the processes.
@@ -71,14 +71,13 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound.
     pub fn bind(
-        settings: &Settings,
+        config: &Config,
         certificates: Option<&Certificates>,
     ) -> Result<EarlyPorts, ServeError> {
-        let config = &settings.base;
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
-        let memcached = settings.memcached.as_ref().map(|port| port.listen.as_str());
-        let consul = settings.consul.listen.as_deref();
+        let memcached = config.memcached.as_ref().map(|port| port.listen.as_str());
+        let consul = config.consul.listen.as_deref();
         Ok(EarlyPorts {
             clients: bind_clients_early(config).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
@@ -86,8 +85,8 @@ impl EarlyPorts {
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
             consul: consul.map(|at| bind("--consul-listen", at)).transpose()?,
-            dns: open_dns(&settings.consul, settings.protects_dns())?,
-            http: HttpPorts::open(settings, certificates)?,
+            dns: open_dns(&config.consul, config.protects_dns())?,
+            http: HttpPorts::open(config, certificates)?,
         })
     }
 
@@ -269,20 +268,19 @@ impl HttpPorts {
     /// # Errors
     /// An address cannot be bound, or would expose the console without TLS.
     pub fn open(
-        settings: &Settings,
+        config: &Config,
         certificates: Option<&Certificates>,
     ) -> Result<Option<HttpPorts>, ServeError> {
-        let config = &settings.base;
         if config.http_listen.is_none() && config.console_listen.is_none() {
             return Ok(None);
         }
-        let bind = if settings.supervised.is_some() { bind_member_http } else { bind_http };
+        let bind = if config.supervised.is_some() { bind_member_http } else { bind_http };
         let (listener, monitoring) = config.http_listen.as_deref().map(bind).transpose()?.unzip();
         let expiry_s = certificates.map(|it| it.expiry_s.clone());
         let (responder, monitor) =
             admin::open(listener, expiry_s).map_err(ServeError::system("serve HTTP"))?;
         let console = config.console_listen.as_deref();
-        let console = console.map(|address| open_console(address, settings, certificates, monitor));
+        let console = console.map(|address| open_console(address, config, certificates, monitor));
         Ok(Some(HttpPorts { responder, monitoring, console: console.transpose()? }))
     }
 
@@ -325,11 +323,11 @@ fn bind_member_http(machine: &str) -> Result<(Listener, SocketAddr), ServeError>
 
 fn open_console(
     address: &str,
-    settings: &Settings,
+    config: &Config,
     certificates: Option<&Certificates>,
     monitor: MonitorHandle,
 ) -> Result<Console, ServeError> {
-    let (flag, config) = ("--console-listen", &settings.base);
+    let flag = "--console-listen";
     let listener = bind(flag, address)?;
     let local = listener.local_addrs().map_err(ServeError::system("read the console port"))?;
     let tls = certificates.and_then(|certificates| certificates.console.clone());
@@ -339,6 +337,5 @@ fn open_console(
         source: io::Error::other(cause),
     })?;
     log::info!("console at {}://{}/", guard.scheme(), local[0]);
-    console::open(listener, guard, settings, monitor)
-        .map_err(ServeError::system("serve the console"))
+    console::open(listener, guard, config, monitor).map_err(ServeError::system("serve the console"))
 }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum_config::{Config, Settings};
+use kvorum_config::Config;
 use kvorum_storage::{OnDemand, ThreadOptions};
 use kvorum_tls::{FileStamp, stamps};
 
@@ -31,9 +31,9 @@ pub struct SecretWatch {
 impl SecretWatch {
     /// Notes the state of each configured file. Must be called before the node first reads them, so
     /// that no change is missed.
-    pub fn all(settings: &Settings) -> Vec<SecretWatch> {
-        let Config { cluster_secret_file, password_file, .. } = &settings.base;
-        let machine = settings.supervised.as_ref().map(|it| &it.secret_file);
+    pub fn all(config: &Config) -> Vec<SecretWatch> {
+        let Config { cluster_secret_file, password_file, .. } = config;
+        let machine = config.supervised.as_ref().map(|it| &it.secret_file);
         let files: [(_, Read); 3] = [
             (cluster_secret_file.as_ref(), |file| peer::read_secret(file).map(Control::UseSecret)),
             (password_file.as_ref(), |file| peer::read_password(file).map(Control::UsePassword)),

@@ -25,7 +25,7 @@ use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
 use crate::{peer, signals, threads};
-use kvorum_config::{Config, Footprint, LogFormat, Relaxed, Settings};
+use kvorum_config::{Config, LogFormat, Relaxed};
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
@@ -36,35 +36,24 @@ const STACK_BYTES: usize = 8 << 20;
 /// How long the node waits for its ready line to be written.
 const ANNOUNCE_MAX: Duration = Duration::from_millis(250);
 
-/// Like [`serve_with`], with the defaults of the settings that [`Config`] does not have.
-///
-/// # Errors
-/// As `serve_with`.
-pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
-    serve_with(config.into(), ask)
-}
-
 /// Runs a node until a signal stops it. Call it on the main thread, which then handles signals
 /// while the node runs on another.
 ///
 /// # Errors
 /// A one-line message with the failure, its location and the remedy.
-pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeError> {
-    let config = &settings.base;
-    let members = settings.supervised.as_ref().map_or(1, |it| it.members);
-    let footprint = Footprint { members, resident_max: settings.resident_max };
-    if config.is_tight_for(footprint) {
+pub fn serve(config: &Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
+    if config.is_memory_tight() {
         crate::allocator::save_memory();
     }
-    if settings.supervised.is_none() {
-        config.log_plan(footprint);
+    if config.supervised.is_none() {
+        config.log_memory_plan();
     }
-    let manager = match settings.supervised {
+    let manager = match config.supervised {
         Some(_) => ServiceManager::of_member(),
         None => ServiceManager::from_environment(),
     };
     // A signal must still end the process while this waits for a file system.
-    let secrets = SecretWatch::all(&settings);
+    let secrets = SecretWatch::all(config);
     let (signals, controls) = signals::register(manager.clone())
         .map_err(ServeError::system("install the signal handlers"))?;
     let secrets = Vec::from_iter(secrets.into_iter().map(|it| it.start(signals.control_sender())));
@@ -79,7 +68,7 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
     let shared = Shared { controls, certificates, control_sender, audit: audit.clone() };
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
-        let node = node.spawn_scoped(scope, || run(settings, ask, shared, &manager));
+        let node = node.spawn_scoped(scope, || run(config, ask, shared, &manager));
         let node = node.map_err(ServeError::system("start the node thread"))?;
         signals.watch(shutdown_delay, &secrets, check.as_deref(), audit.as_ref());
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
@@ -91,17 +80,16 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
 
 /// Runs the startup stages, then the node.
 fn run(
-    settings: Settings,
+    config: &Config,
     ask: AskMembers<'_>,
     shared: Shared,
     manager: &ServiceManager,
 ) -> Result<(), ServeError> {
-    let config = &settings.base;
     kvorum_crash::install(config.log_format == LogFormat::Json);
-    let credentials = Credentials::read(&settings)?;
-    let ports = EarlyPorts::bind(&settings, credentials.certificates.as_ref())?;
-    let opened = data::open(&settings, ask, manager)?;
-    if settings.supervised.is_none() {
+    let credentials = Credentials::read(config)?;
+    let ports = EarlyPorts::bind(config, credentials.certificates.as_ref())?;
+    let opened = data::open(config, ask, manager)?;
+    if config.supervised.is_none() {
         data::first_members::warn_if_outdated(config, &opened.start);
     }
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
@@ -110,7 +98,7 @@ fn run(
         true => members.members().len().max(OTHERS_EXPECTED),
         false => 0,
     };
-    let connections_max = raise_descriptor_limit(&settings, others);
+    let connections_max = raise_descriptor_limit(config, others);
     let ports = ports.complete(config, &addresses)?;
     let service = Service {
         id: config.id,
@@ -127,7 +115,7 @@ fn run(
     }
     let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
     let probe = shared.controls.probe(shared.control_sender.clone());
-    let reactor = prepared.assemble(settings, shared)?;
+    let reactor = prepared.assemble(config, shared)?;
     let feeder = manager.feed_watchdog(move || probe.is_alive());
     let _feeder = feeder.map_err(ServeError::system("start the thread that notifies systemd"))?;
     service.run(reactor, manager)
@@ -213,16 +201,15 @@ const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED_DESCRIPTORS);
 
 /// Raises the descriptor limit to fit the clients, `others` peers and the log. Returns how many
 /// client connections the limit allows.
-fn raise_descriptor_limit(settings: &Settings, others: usize) -> usize {
-    let config = &settings.base;
+fn raise_descriptor_limit(config: &Config, others: usize) -> usize {
     let connections_max = config.connections_max;
     let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
     let console = config.console_listen.as_ref().map_or(0, |_| kvorum_console::DESCRIPTORS as u64);
-    let checks = settings.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
-    let dns = settings.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
+    let checks = config.consul.listen.as_ref().map_or(0, |_| consul::descriptors() as u64);
+    let dns = config.consul.dns_listen.as_ref().map_or(0, |_| dns::CONNECTIONS_MAX as u64);
     let mut limit = getrlimit(Resource::Nofile);
     let values = VALUE_FILES_MAX.min(limit.maximum.unwrap_or(u64::MAX) / VALUE_FILES_PART);
-    let values = settings.resident_max.map_or(0, |_| values);
+    let values = config.resident_max.map_or(0, |_| values);
     let reserved =
         RESERVED_DESCRIPTORS + values + peer::descriptors(others) + http + console + checks + dns;
     let wanted = connections_max as u64 + reserved;

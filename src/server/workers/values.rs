@@ -9,7 +9,7 @@ use mio::Waker;
 
 use crate::logging::AuditFile;
 use crate::stats::histogram::SharedHistogram;
-use kvorum_config::Settings;
+use kvorum_config::Config;
 
 /// The empty file that makes the next start check the values of its snapshot.
 pub const VERIFY_NAME: &str = "verify-values";
@@ -31,11 +31,11 @@ pub struct ValueHost {
 }
 
 impl ValueHost {
-    pub fn new(settings: &Settings) -> Arc<ValueHost> {
+    pub fn new(config: &Config) -> Arc<ValueHost> {
         Arc::new(ValueHost {
-            is_supervised: settings.supervised.is_some(),
-            emergency_bytes: (settings.physical_share() / 2).try_into().unwrap_or(usize::MAX),
-            data_directory: settings.base.data.clone(),
+            is_supervised: config.supervised.is_some(),
+            emergency_bytes: (config.physical_share() / 2).try_into().unwrap_or(usize::MAX),
+            data_directory: config.data.clone(),
             ..ValueHost::default()
         })
     }

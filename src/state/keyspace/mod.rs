@@ -619,15 +619,6 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
     }
 
-    fn notify_of(&mut self, kind: Kind, name: &'static str, key: &[u8]) {
-        let notices = self.history.notices();
-        if kind == Kind::Array && notices.have_arrays()
-            || kind.is_opaque() && notices.have_modules()
-        {
-            self.note_name(name, key);
-        }
-    }
-
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.history.note_message(self.version, channel, message, is_sharded);
         if !is_sharded && self.store.slots.is_sharded() {

@@ -299,7 +299,6 @@ impl Fsync {
     pub const REPLICATED: Fsync = Fsync::EveryMs(0);
 
     /// Returns the setting of the core.
-    #[doc(hidden)]
     #[must_use]
     pub fn setting(self) -> SyncSetting {
         let (level, interval) = match self {

@@ -46,7 +46,6 @@ pub use guard::guard;
 pub(crate) use identity::with_checksum;
 pub use identity::{IDENTITY_NAME, Identity};
 pub use layout::footprint;
-#[doc(hidden)]
 pub use layout::segment_name;
 pub use reader::read_identity;
 pub use record::RecordView;

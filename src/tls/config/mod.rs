@@ -158,7 +158,6 @@ fn client_builder(
 ///
 /// # Errors
 /// The system's CAs are needed, and cannot be read.
-#[doc(hidden)]
 pub fn health_check_config(skips_verification: bool) -> Result<Arc<ClientConfig>, FileError> {
     let builder = client_builder(match skips_verification {
         true => Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms }),

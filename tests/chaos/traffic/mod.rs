@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kvorum::client::{Connection, ConnectionError, Reply, RequestId};
-use kvorum::core::conditions::Condition;
+use kvorum_core::conditions::Condition;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Request};
 use rand::rngs::StdRng;

@@ -93,7 +93,7 @@ mod long {
         assert_eq!(after, before + 20);
         until("the idle log has marked its end", || {
             let mut dump = Vec::new();
-            kvorum::wal::dump(server.data(), &mut dump).ok()?;
+            kvorum_storage::wal::dump(server.data(), &mut dump).ok()?;
             String::from_utf8(dump)
                 .unwrap()
                 .rsplit_once(" BATCH ")?

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use kvorum::core::conditions::Conditions;
+use kvorum_core::conditions::Conditions;
 
 use super::{assert_filled, column, fill};
 use crate::support::disk::{self, SmallDisk};

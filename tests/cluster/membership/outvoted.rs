@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum::core::SessionBounds;
-use kvorum::disk::{Disk, FileDisk};
-use kvorum::snapshot::{self, SnapshotWriter};
-use kvorum::wal;
+use kvorum_core::SessionBounds;
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::snapshot::{self, SnapshotWriter};
+use kvorum_storage::wal;
 
 use super::load::under_load;
 use super::{CALM, assert_works, change, grow, wait_for_voters};

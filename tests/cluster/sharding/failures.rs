@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum::client::{Client, Connection, Login, Options, Value};
-use kvorum::core::shards::{ExtraStep, Secret};
+use kvorum_core::shards::{ExtraStep, Secret};
 use kvorum_protocol::shards::{Claim, Envelope, GROUP_USER, Map, Message as _, MoveState, ROOT};
 
 use super::functions::load;

@@ -1,7 +1,7 @@
 //! Compares [`Waits`] with clients that read their results after every entry.
 
-use kvorum::core::state::State;
 use kvorum_consul::{Subject, Waits};
+use kvorum_core::state::State;
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use rand::RngExt;

@@ -5,7 +5,7 @@ mod rules;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use kvorum::tls::{Identity, ServerFiles, Session, Stream};
+use kvorum_tls::{Identity, ServerFiles, Session, Stream};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};

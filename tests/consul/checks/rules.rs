@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use kvorum::core::state::consul::{Probe, Status};
 use kvorum_consul::probe::{Dialogue, Progress};
 use kvorum_consul::target::{Networks, Target};
+use kvorum_core::state::consul::{Probe, Status};
 
 fn addresses(text: &str) -> Vec<IpAddr> {
     text.split(' ').map(|it| it.parse().unwrap()).collect()

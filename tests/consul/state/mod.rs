@@ -2,13 +2,13 @@
 
 pub mod workload;
 
-use kvorum::core::state::State;
-use kvorum::core::state::consul::{Check, Lock, Registration, SERF_HEALTH, Service, Session};
-use kvorum::disk::FileDisk;
-use kvorum::snapshot::{Downgrade, verify_backup};
+use kvorum_core::state::State;
+use kvorum_core::state::consul::{Check, Lock, Registration, SERF_HEALTH, Service, Session};
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot::{Downgrade, verify_backup};
 use prost::Message;
 use serde_json::json;
 

@@ -2,15 +2,15 @@
 
 use std::net::Ipv4Addr;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::core::state::store::tier::Waiter;
-use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_consul::target::Networks;
 use kvorum_consul::{Action, Context, Rendering, Route, Settings, Slice, Subject};
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::store::tier::Waiter;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, Limits, MemberList, NodeId, Op};
+use kvorum_storage::snapshot::{self, SnapshotWriter};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

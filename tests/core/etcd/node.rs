@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kvorum::core::{Instant, NodeConfig, Now, Options, ReplyTo, WriteOutcome};
 use kvorum_commands::SlowCommand;
+use kvorum_core::{Instant, NodeConfig, Now, Options, ReplyTo, WriteOutcome};
 use kvorum_etcd::View;
 use kvorum_protocol::{Command, Op};
 

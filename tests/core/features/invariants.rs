@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::core::state::leases::look;
-use kvorum::core::state::store::leases::id_of;
-use kvorum::core::state::store::tier::Tier;
-use kvorum::core::state::store::{Item, Size};
-use kvorum::snapshot::{self, Export, LoadOptions};
 use kvorum_collections::bloom::Bloom;
 use kvorum_collections::stream::{self, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 use kvorum_commands::ExportOptions;
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::leases::look;
+use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::tier::Tier;
+use kvorum_core::state::store::{Item, Size};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_storage::snapshot::{self, Export, LoadOptions};
 
 use super::DATABASES;
 use super::model::{Group, Key, Model, Name, Stream, Value};

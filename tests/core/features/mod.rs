@@ -12,9 +12,9 @@ mod model;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kvorum::core::state::State;
-use kvorum::core::state::store::tier::{self, Tier};
 use kvorum_commands::acl::{DEFAULT, User, in_name_of};
+use kvorum_core::state::State;
+use kvorum_core::state::store::tier::{self, Tier};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };

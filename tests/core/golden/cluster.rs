@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum::core::{Disagreement, RaftRole};
+use kvorum_core::{Disagreement, RaftRole};
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
 use super::machine::{Machine, Setup};

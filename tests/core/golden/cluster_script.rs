@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::str::FromStr;
 
-use kvorum::core::Options;
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::Options;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_etcd::Write;
 use kvorum_etcd::messages::PutRequest;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};

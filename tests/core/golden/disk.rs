@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use kvorum::core::{Record, Recovery};
-use kvorum::wal::LogState;
+use kvorum_core::{Record, Recovery};
 use kvorum_protocol::{Batch, LogIndex, Lsn, batch};
+use kvorum_storage::wal::LogState;
 
 use super::words;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use kvorum::core::state::history::Step;
-use kvorum::core::{
+use kvorum_core::state::history::Step;
+use kvorum_core::{
     Authentication, Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options,
     Output, Principal, ReadContext, ReadOutcome, Recovery, ReplyTo, SessionBounds, TransferError,
     Violation, Wait, WriteOutcome,
 };
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{

@@ -1,5 +1,5 @@
 //! Golden traces of the core. Each file in `node/` is a script for one
-//! [`Node`](kvorum::core::Node), and each file in `cluster/` for several, with the expected output.
+//! [`Node`](kvorum_core::Node), and each file in `cluster/` for several, with the expected output.
 //! A file covers one behaviour, which its title states.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test core golden` rewrites the expected output. Review the
@@ -18,7 +18,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 use script::Script;
 

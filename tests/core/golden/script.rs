@@ -4,7 +4,7 @@ use std::error::Error;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kvorum::core::{NextSegment, Options, SessionBounds};
+use kvorum_core::{NextSegment, Options, SessionBounds};
 use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Lsn, Op, PairList, Quorum, Read};
 
 use super::machine::{Machine, Setup};

@@ -2,11 +2,11 @@
 //! The file is a plain list of its contents, because the core is independent of the file format.
 
 use bytes::Bytes;
-use kvorum::core::state::State;
-use kvorum::core::state::metadata::StateMetadata;
-use kvorum::core::state::sessions::Session;
-use kvorum::core::state::store::EncodedItem;
-use kvorum::core::{Node, SessionBounds, SnapshotFetch, SnapshotHead, SnapshotPart};
+use kvorum_core::state::State;
+use kvorum_core::state::metadata::StateMetadata;
+use kvorum_core::state::sessions::Session;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_core::{Node, SessionBounds, SnapshotFetch, SnapshotHead, SnapshotPart};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 

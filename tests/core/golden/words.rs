@@ -4,13 +4,13 @@ use std::error::Error;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-use kvorum::core::{Node, NodeStatus, Record};
-use kvorum::wal::LogState;
+use kvorum_core::{Node, NodeStatus, Record};
 use kvorum_protocol::facts::NodeRole;
 use kvorum_protocol::{
     Command, Copies, Event, LogIndex, Lsn, MemberList, Op, Read, Response, Role, SessionSequence,
     What,
 };
+use kvorum_storage::wal::LogState;
 
 /// Bytes as a script writes them: `word`, or `x@1000` for a thousand times the letter x.
 #[derive(Clone)]

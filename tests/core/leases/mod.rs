@@ -7,7 +7,7 @@ mod upgrade;
 
 use std::time::Duration;
 
-use kvorum::core::{
+use kvorum_core::{
     Node, NodeConfig, Now, Options, Output, Record, ReplyTo, TimedRequest, WriteOutcome,
 };
 use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};

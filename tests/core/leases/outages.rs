@@ -1,7 +1,7 @@
 //! An outage extends a lease by its duration, plus at most one grace period between two renewals.
 
-use kvorum::core::state::leases::look;
-use kvorum::core::{NextSegment, Options, ReplyTo};
+use kvorum_core::state::leases::look;
+use kvorum_core::{NextSegment, Options, ReplyTo};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::LEASE_GRACE_MS;
 use kvorum_protocol::{Command, LogIndex, Op};

@@ -1,10 +1,10 @@
 //! Generates a random log with every kind of entry that a leader can create.
 
 use crate::support::consul::Writes;
-use kvorum::core::state::State;
-use kvorum::core::state::store::leases::id_of;
-use kvorum::core::state::store::{HashSecret, Size};
 use kvorum_commands::missing_stamp;
+use kvorum_core::state::State;
+use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::{HashSecret, Size};
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::state::outcome::Applied;
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::outcome::Applied;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::state::history::{Position, Step};
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::history::{Position, Step};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Batch, Event, LogIndex, What};

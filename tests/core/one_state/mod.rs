@@ -10,17 +10,17 @@ pub mod mirror;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::state::outcome::{Applied, ApplyResult};
-use kvorum::core::state::store::tier;
-use kvorum::core::state::store::{ColdItems, Fields, HashSecret, Size};
-use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
-use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::outcome::{Applied, ApplyResult};
+use kvorum_core::state::store::tier;
+use kvorum_core::state::store::{ColdItems, Fields, HashSecret, Size};
+use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{CONSUL, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::{Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Op, Term};
+use kvorum_storage::snapshot::{self, LoadOptions, SnapshotWriter};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

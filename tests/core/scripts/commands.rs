@@ -1,6 +1,6 @@
 //! Commands that iterate over keys in scripts, and the limits of scripts.
 
-use kvorum::core::state::settings;
+use kvorum_core::state::settings;
 use kvorum_protocol::cluster_version::COUNTED_LOOPS;
 use kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT;
 

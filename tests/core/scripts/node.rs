@@ -1,8 +1,8 @@
 //! A state machine without a log, which runs each command as an entry or a read.
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
 use kvorum_commands::run_read;
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};

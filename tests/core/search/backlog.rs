@@ -1,7 +1,7 @@
 //! The backlog of the indexes, and searches beside it. The simulator and the cluster tests check
 //! that it pauses its writers.
 
-use kvorum::core::state::store::search::{
+use kvorum_core::state::store::search::{
     Indexing, maintain_indexes, measure_entry, settle_backlog,
 };
 

@@ -1,6 +1,6 @@
 //! The time and the memory of a search follow its terms and its result, not the index.
 
-use kvorum::core::state::store::search::{Indexing, maintain_indexes};
+use kvorum_core::state::store::search::{Indexing, maintain_indexes};
 use kvorum_protocol::resp::Version;
 
 use super::{Node, search};
@@ -113,7 +113,7 @@ fn a_reply_may_be_as_large_as_that_of_other_reads() {
     for version in [Version::Resp2, Version::Resp3] {
         let mut running = search("FT.SEARCH i * LIMIT 0 25");
         running.version = Some(version);
-        let caller = kvorum::core::search::Caller { connection: 1, user: None, elapsed_ms: 0 };
+        let caller = kvorum_core::search::Caller { connection: 1, user: None, elapsed_ms: 0 };
         while running.step(&mut node.replica.state, caller) != super::Progress::Ready {}
         assert!((100 << 20..101 << 20).contains(&running.reply().unwrap().len()));
     }

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kvorum::core::delays::Delay;
-use kvorum::core::search::{Caller, Progress, Search};
-use kvorum::core::state::store::search::Indexing;
-use kvorum::core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
+use kvorum_core::delays::Delay;
+use kvorum_core::search::{Caller, Progress, Search};
+use kvorum_core::state::store::search::Indexing;
+use kvorum_core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Command, Lsn, Op};

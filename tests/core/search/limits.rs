@@ -1,7 +1,7 @@
 //! Bad input, limits, and the bounds of a step.
 
-use kvorum::core::search::{Caller, Progress};
-use kvorum::core::state::store::search::{
+use kvorum_core::search::{Caller, Progress};
+use kvorum_core::state::store::search::{
     ExceededLimit, Indexing, maintain_indexes, set_indexing_bytes,
 };
 use std::ops::Range;

@@ -10,8 +10,8 @@ mod model;
 mod under_writes;
 mod vectors;
 
-use kvorum::core::search::{Caller, Progress, Search};
-use kvorum::core::state::store::search::ExceededLimit;
+use kvorum_core::search::{Caller, Progress, Search};
+use kvorum_core::state::store::search::ExceededLimit;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Version, convert_neutral};
 use kvorum_protocol::{Op, Read, cluster_version};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum::core::state::State;
 use kvorum_collections::{CollectionRef, Kind};
+use kvorum_core::state::State;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};

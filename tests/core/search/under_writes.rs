@@ -5,15 +5,15 @@
 
 use std::collections::VecDeque;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::search::Search;
-use kvorum::core::state::store::search::{ExceededLimit, Indexing, maintain_indexes};
-use kvorum::core::state::store::tier::{self, Tiering};
-use kvorum::core::state::store::{ColdItems, HashSecret};
-use kvorum::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_collections::Kind;
+use kvorum_core::SessionBounds;
+use kvorum_core::search::Search;
+use kvorum_core::state::store::search::{ExceededLimit, Indexing, maintain_indexes};
+use kvorum_core::state::store::tier::{self, Tiering};
+use kvorum_core::state::store::{ColdItems, HashSecret};
 use kvorum_protocol::command::{Reason, Removal, Removed, Transaction, TransactionBuilder};
 use kvorum_protocol::{ClusterId, LogIndex, Op, Read};
+use kvorum_storage::snapshot::{self, LoadOptions, SnapshotWriter};
 use kvorum_values::Sizes;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kvorum::core::search::Search;
-use kvorum::core::state::store::search::Indexing;
-use kvorum::core::state::store::tier;
+use kvorum_core::search::Search;
+use kvorum_core::state::store::search::Indexing;
+use kvorum_core::state::store::tier;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Op, Read};
 use rand::rngs::SmallRng;

@@ -1,6 +1,6 @@
 //! Collections that are cold as a whole, and backlogs.
 
-use kvorum::core::state::store::tier::{self, Waiter};
+use kvorum_core::state::store::tier::{self, Waiter};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, LogTimeMs, Op, Request};
 

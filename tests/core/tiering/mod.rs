@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{fs, thread};
 
-use kvorum::core::state::store::ColdItems;
-use kvorum::core::state::store::tier::{self, Pressure, STEP_BYTES, Tier, Waiter};
+use kvorum_core::state::store::ColdItems;
+use kvorum_core::state::store::tier::{self, Pressure, STEP_BYTES, Tier, Waiter};
 use kvorum_protocol::{Op, Read, Request, cluster_version};
 use kvorum_values::{FREE_SPACE, Sizes, ValueFiles};
 use rand::rngs::SmallRng;

@@ -1,7 +1,7 @@
 //! The archive of a single node whose clock, and so its log time, jumps.
 
-use kvorum::storage::archive::{ArchiveError, Archiver, Point};
 use kvorum_protocol::LogTimeMs;
+use kvorum_storage::archive::{ArchiveError, Archiver, Point};
 
 use super::rig::{Node, at, ranges, restore};
 use crate::support::memory_disk::MemoryDisk;

@@ -4,17 +4,17 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum::core::state::State;
-use kvorum::core::{Record, SessionBounds};
-use kvorum::disk::FileDisk;
-use kvorum::snapshot;
-use kvorum::wal::{Identity, WalConfig};
+use kvorum_core::state::State;
+use kvorum_core::{Record, SessionBounds};
 use kvorum_etcd::Write;
 use kvorum_etcd::messages::{DeleteRangeRequest, PutRequest, RangeRequest};
 use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::{
     BatchBuilder, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot;
+use kvorum_storage::wal::{Identity, WalConfig};
 
 use super::{succeeds, text, wait_until_archived, wal};
 use crate::support::server::Server;
@@ -23,7 +23,7 @@ use crate::support::server::Server;
 fn write_log(data: &Path) {
     let disk = Arc::new(FileDisk::open(data, false).unwrap());
     let config = WalConfig::new(Identity::random(NodeId(1), None));
-    let (mut log, _) = kvorum::wal::open(disk, config, &mut ()).unwrap();
+    let (mut log, _) = kvorum_storage::wal::open(disk, config, &mut ()).unwrap();
     let (mut members, mut scratch) = (Vec::new(), (Vec::new(), Vec::new()));
     MemberList::lone(NodeId(1), "127.0.0.1:1").unwrap().encode(&mut members);
     let put = PutRequest { key: "k".into(), value: "secret".into(), ..Default::default() };

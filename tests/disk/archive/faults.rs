@@ -1,8 +1,8 @@
 //! Crashes, I/O errors and damage at every point of an archive.
 
-use kvorum::disk::Disk as _;
-use kvorum::snapshot::snapshot_name;
 use kvorum_protocol::LogIndex;
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::snapshot::snapshot_name;
 
 use super::rig::{Node, at, catalog, ranges, restore};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};

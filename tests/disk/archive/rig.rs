@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::core::state::store::HashSecret;
-use kvorum::core::{LogEnd, Record, Recovery};
-use kvorum::snapshot;
-use kvorum::storage::archive::{
-    ArchiveConfig, ArchiveError, ArchiveSizes, Archiver, Catalog, Feed, Order, Point, Progress,
-};
-use kvorum::wal::{self, Identity, WalConfig, Writer};
+use kvorum_core::state::store::HashSecret;
+use kvorum_core::{LogEnd, Record, Recovery};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
+use kvorum_storage::archive::{
+    ArchiveConfig, ArchiveError, ArchiveSizes, Archiver, Catalog, Feed, Order, Point, Progress,
+};
+use kvorum_storage::snapshot;
+use kvorum_storage::wal::{self, Identity, WalConfig, Writer};
 
 use crate::support::memory_disk::MemoryDisk;
 

@@ -1,9 +1,9 @@
 //! The contents of an archive, on disks without faults.
 
-use kvorum::core::state::store::HashSecret;
-use kvorum::snapshot;
-use kvorum::storage::archive::{ArchiveError, Point};
+use kvorum_core::state::store::HashSecret;
 use kvorum_protocol::LogTimeMs;
+use kvorum_storage::archive::{ArchiveError, Point};
+use kvorum_storage::snapshot;
 
 use super::rig::{Node, at, catalog, members, ranges, restore};
 use crate::support::memory_disk::MemoryDisk;

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use kvorum::client::Reply;
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::disk::FileDisk;
-use kvorum::snapshot;
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::cluster_version::{ETCD, NEWEST, STREAMS};
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::{ClusterId, ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot;
 
 use super::*;
 use crate::support::replica::Replica;

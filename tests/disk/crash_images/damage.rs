@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::disk::{BLOCK_BYTES, Disk};
-use kvorum::wal::{self, Fault, Recovered, WalConfig, WalError};
 use kvorum_protocol::{ClusterId, Lsn, NodeId};
+use kvorum_storage::disk::{BLOCK_BYTES, Disk};
+use kvorum_storage::wal::{self, Fault, Recovered, WalConfig, WalError};
 
 use crate::support::log_workload::{Fact, Journal, Replayed, Running, config, run_script};
 use crate::support::memory_disk::{Loss, MemoryDisk};

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use kvorum::disk::{AlignedBuffer, Disk, DiskFile};
-use kvorum::wal::WalError;
+use kvorum_storage::disk::{AlignedBuffer, Disk, DiskFile};
+use kvorum_storage::wal::WalError;
 
 use crate::support::log_workload::{Journal, Running, check_recovers};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};

@@ -1,9 +1,9 @@
 //! Damage to the end of a log that has no mark: its last group and its last segments.
 
-use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
-use kvorum::storage::{RESERVE_NAME, SnapshotJob, SnapshotWork};
-use kvorum::wal::{self, WalError, segment_name};
 use kvorum_protocol::LogIndex;
+use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+use kvorum_storage::wal::{self, WalError, segment_name};
+use kvorum_storage::{RESERVE_NAME, SnapshotJob, SnapshotWork};
 
 use crate::support::is_exhaustive;
 use crate::support::log_workload::{Journal, Running, config};

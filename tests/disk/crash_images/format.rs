@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use kvorum::core::{LogEnd, Record};
-use kvorum::wal::{self, WalConfig};
+use kvorum_core::{LogEnd, Record};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, NodeId, Op, Term};
+use kvorum_storage::wal::{self, WalConfig};
 
 use crate::support::log_workload::{Replayed, config};
 use crate::support::memory_disk::MemoryDisk;

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::core::state::store::tier::{self, Tier, Tiering};
-use kvorum::disk::Disk as _;
-use kvorum::snapshot::{
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::store::tier::{self, Tier, Tiering};
+use kvorum_protocol::{LogIndex, cluster_version};
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::snapshot::{
     self, Fault, LoadOptions, PartReader, SnapshotError, SnapshotInfo, SnapshotWriter,
 };
-use kvorum_protocol::{LogIndex, cluster_version};
 use kvorum_values::linked_segment;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

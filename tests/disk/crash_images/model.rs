@@ -102,7 +102,7 @@ mod slow {
             file in any::<prop::sample::Index>(),
             block in any::<Option<prop::sample::Index>>(),
         ) {
-            use kvorum::disk::Disk;
+            use kvorum_storage::disk::Disk;
             let disk = MemoryDisk::new();
             let mut journal = Journal::default();
             run_script(&disk, &mut journal).unwrap();

@@ -1,6 +1,6 @@
 //! A power cut with every kind of loss, and an I/O error, at each operation.
 
-use kvorum::wal::WalError;
+use kvorum_storage::wal::WalError;
 
 use crate::support::log_workload::{Journal, Running, SCRIPTS, Script, check_recovers};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk};

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum::core::EntryId;
-use kvorum::disk::BLOCK_BYTES;
-use kvorum::wal::{self, LogState, Recovered, WalConfig, WalError, diagnose};
+use kvorum_core::EntryId;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
+use kvorum_storage::disk::BLOCK_BYTES;
+use kvorum_storage::wal::{self, LogState, Recovered, WalConfig, WalError, diagnose};
 
 use crate::support::log_workload::{Fact, Journal, Replayed, Running, Summed, config};
 use crate::support::memory_disk::{Loss, MemoryDisk};

@@ -1,13 +1,13 @@
 //! Writing and receiving snapshots with a power cut or an I/O error at each operation, and on a
 //! full disk.
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::store::HashSecret;
-use kvorum::disk::Disk as _;
-use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
-use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
+use kvorum_core::SessionBounds;
+use kvorum_core::state::store::HashSecret;
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId, Term};
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
+use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use kvorum_values::FREE_SPACE;
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};

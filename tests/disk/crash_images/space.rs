@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum::core::NextSegment;
-use kvorum::disk::Disk as _;
-use kvorum::storage::reserve::RESERVE_NAME;
-use kvorum::wal::{self, LogBudget, ReserveUse, WalConfig, WalError, footprint};
+use kvorum_core::NextSegment;
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::reserve::RESERVE_NAME;
+use kvorum_storage::wal::{self, LogBudget, ReserveUse, WalConfig, WalError, footprint};
 use kvorum_values::FREE_SPACE;
 
 use crate::support::log_workload::{Journal, Running, config, stopped_budget};

@@ -1,8 +1,8 @@
 //! A log that has dropped segments with truncated entries, and so starts beyond its snapshot.
 
-use kvorum::disk::{BLOCK_BYTES, Disk};
-use kvorum::wal::{self, WalConfig, WalError};
 use kvorum_protocol::LogIndex;
+use kvorum_storage::disk::{BLOCK_BYTES, Disk};
+use kvorum_storage::wal::{self, WalConfig, WalError};
 
 use crate::support::log_workload::{Fact, Journal, Replayed, Running, budget, config};
 use crate::support::memory_disk::{Loss, MemoryDisk};

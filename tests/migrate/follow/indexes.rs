@@ -1,8 +1,8 @@
 //! Search indexes, documents and filters. Another kvorum stands in for Redis, except where
 //! replication is needed.
 
-use kvorum::disk::FileDisk;
-use kvorum::snapshot::Downgrade;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot::Downgrade;
 use rustix::process::Signal;
 
 use super::{Importer, Source, assert_equal, call, cli, run};

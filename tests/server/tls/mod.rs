@@ -11,7 +11,7 @@ mod renewal;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use kvorum::tls::{ClientFiles, Identity, Session, Stream};
+use kvorum_tls::{ClientFiles, Identity, Session, Stream};
 
 use crate::support::PATIENCE;
 use crate::support::certificates::Certificates;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use kvorum::tls::{Identity, MemberConfigs};
+use kvorum_tls::{Identity, MemberConfigs};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;

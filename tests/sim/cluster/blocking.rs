@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum::core::{Now, Options, Reply, ReplyTo, WriteOutcome};
+use kvorum_core::{Now, Options, Reply, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, LogIndex, Op};
 use kvorum_replica::blocking::{BlockRequest, BlockResult, End};

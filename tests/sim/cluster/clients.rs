@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kvorum::core::Refusal;
+use kvorum_core::Refusal;
 use kvorum_protocol::{LogIndex, NodeId, Quorum};
 
 use super::commands::Commands;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
-use kvorum::core::state::store::Store;
 use kvorum_collections::stream::StreamId;
+use kvorum_core::state::store::Store;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 

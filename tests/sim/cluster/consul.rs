@@ -3,7 +3,7 @@
 //!
 //! They run only for seeds with the bit [`CONSUL_SEEDS`], and have their own random numbers.
 
-use kvorum::core::{Node, Now, Options, ReplyTo};
+use kvorum_core::{Node, Now, Options, ReplyTo};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 use kvorum_test_support::consul::{Writes, assert_consistent};

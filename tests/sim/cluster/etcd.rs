@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum::core::{Answer, Node, Now, Options, Output, ReadOutcome, ReplyTo, WriteOutcome};
+use kvorum_core::{Answer, Node, Now, Options, Output, ReadOutcome, ReplyTo, WriteOutcome};
 use kvorum_etcd::messages::*;
 use kvorum_etcd::{View, Write};
 use kvorum_protocol::LogIndex;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::state::store::tier::Waiter;
-use kvorum::core::{
-    DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome,
-};
+use kvorum_core::state::store::tier::Waiter;
+use kvorum_core::{DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome};
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
 use super::clients::{Operation, key_bytes};

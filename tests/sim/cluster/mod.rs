@@ -27,8 +27,8 @@ mod sickness;
 mod users;
 mod watchers;
 
-use kvorum::core::{Node, NodeConfig, Now, Output, Record, Reply};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::{Node, NodeConfig, Now, Output, Record, Reply};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::Lsn;
 use kvorum_replica::{Origin, Replica};
 

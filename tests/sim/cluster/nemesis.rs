@@ -1,6 +1,6 @@
 //! The fault injection schedule.
 
-use kvorum::core::{Node, Now};
+use kvorum_core::{Node, Now};
 use kvorum_protocol::{Change, MemberList, Role};
 
 use super::{Event, GROUP, World};

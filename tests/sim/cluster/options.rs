@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use kvorum::storage::GROUP_BYTES_MAX;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::{MemberList, Role};
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
+use kvorum_storage::GROUP_BYTES_MAX;
 
 use super::GROUP;
 use super::sessions::SessionOptions;

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use kvorum::core::{Node, Now, Options, ReadContext, ReplyTo, WriteOutcome};
+use kvorum_core::{Node, Now, Options, ReadContext, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op, Read};
 use kvorum_replica::Origin;

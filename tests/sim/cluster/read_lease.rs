@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::core::{Node, Now};
+use kvorum_core::{Node, Now};
 
 use super::options::Options;
 use super::{Event, GROUP, World};

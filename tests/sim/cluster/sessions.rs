@@ -8,9 +8,9 @@
 use std::time::{Duration, Instant};
 
 use kvorum::client::route::{
-    self, End, Heard, Kind, NodeIndex, Numbered, Router, Sequences, Step, Verdict,
+    End, Heard, Kind, NodeIndex, Numbered, RetryState, Router, Sequences, Step, Verdict,
 };
-use kvorum::core::{Refusal, SessionBounds};
+use kvorum_core::{Refusal, SessionBounds};
 use kvorum_protocol::{LogIndex, Quorum, SessionSequence};
 
 use super::clients::Operation;
@@ -108,7 +108,7 @@ pub struct SessionWrite {
     pub name: SessionSequence,
     /// Its place in the history of linearizable operations, if it belongs there.
     pub history: Option<OperationId>,
-    way: route::Course,
+    way: RetryState,
     /// Where it was sent last.
     node: NodeIndex,
     /// Whether the network has duplicated an attempt.
@@ -142,7 +142,7 @@ impl World {
         };
         let deadline = Duration::from_nanos(patience) * CALL_PATIENCE;
         let deadline = self.instant_of(client) + deadline;
-        let way = route::Course::new(Kind::Write { may_repeat: true }, deadline);
+        let way = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         let history = match &operation {
             Operation::Key(call) => self.test.clients.note_call(client, call),
             Operation::Commands(_) | Operation::Session(_) => None,

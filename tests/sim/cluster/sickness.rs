@@ -1,7 +1,7 @@
 //! Lasting faults of disks: a fit majority must keep writing, and leadership must not circle
 //! without one.
 
-use kvorum::core::Node;
+use kvorum_core::Node;
 
 use super::options::{Faults, Options};
 use super::{GROUP, World};

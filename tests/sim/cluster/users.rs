@@ -4,7 +4,7 @@
 //!
 //! They run only for seeds with the bit [`USER_SEEDS`], and have their own random number generator.
 
-use kvorum::core::{Authentication, Node, Now, Options, Principal, ReplyTo};
+use kvorum_core::{Authentication, Node, Now, Options, Principal, ReplyTo};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, Op};

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use kvorum::core::Now;
-use kvorum::watch::{Backpressure, Listeners, Target, WatchRequest};
+use kvorum_core::Now;
 use kvorum_protocol::{KeyChange, LogIndex, Response};
 use kvorum_replica::Replica;
+use kvorum_replica::watch::{Backpressure, Listeners, Target, WatchRequest};
 
 use super::invariants::{Change, Mirror};
 use super::{Event, World};

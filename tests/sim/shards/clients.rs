@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use kvorum::core::Refusal;
+use kvorum_core::Refusal;
 use kvorum_protocol::command::SessionSequence;
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Op, Quorum};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::state::store::leases::id_of;
-use kvorum::core::state::store::{Item, Store};
-use kvorum::core::state::{State, leases};
 use kvorum_commands::run_read;
+use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::{Item, Store};
+use kvorum_core::state::{State, leases};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::resp::Args;

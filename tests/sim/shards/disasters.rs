@@ -2,13 +2,13 @@
 //! remedies. Writes may be lost, so these runs have no clients. Instead, each tag has a marker key,
 //! and the store is checked every millisecond for a slot that two clusters serve.
 
-use kvorum::core::Node;
-use kvorum::core::shards::{ExtraStep, Holdings, Reconciliation, Scope, Trust, reconcile};
-use kvorum::snapshot;
+use kvorum_core::Node;
+use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, Scope, Trust, reconcile};
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Map, Message as _, Move, MoveState, Phase, ROOT, SlotSet,
     Step, Verdict,
 };
+use kvorum_storage::snapshot;
 
 use super::operator::{STORE, bulk};
 use super::options::Disaster;

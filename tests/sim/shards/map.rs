@@ -1,6 +1,6 @@
 //! The cost of keeping the slot map of many groups up to date.
 
-use kvorum::core::Node;
+use kvorum_core::Node;
 use kvorum_protocol::shards::{Map, ROOT};
 
 use super::options::Options;

@@ -87,6 +87,6 @@ mod long {
     #[test]
     fn slots_move_under_load_and_faults() {
         crate::run(RANDOM_SEEDS.start..RANDOM_SEEDS.start + 8, |_| {});
-        assert!(crate::world::requests::has_waited_for(kvorum::core::delays::Delay::SlotMove));
+        assert!(crate::world::requests::has_waited_for(kvorum_core::delays::Delay::SlotMove));
     }
 }

@@ -4,12 +4,12 @@
 //! The steps come from the logs of a simulated store, because random bytes would not even name the
 //! right attempt. Each log is replayed with its indexes spread out, to make room for the mutants.
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::snapshot::{self, SnapshotWriter};
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op};
+use kvorum_storage::snapshot::{self, SnapshotWriter};
 use kvorum_test_support::replica::{apply_batch, batch_of};
 use kvorum_test_support::snapshot_workload::head_of;
 

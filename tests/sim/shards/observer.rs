@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::ControlFlow;
 
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum::core::state::history::{Notification, Step as HistoryStep};
-use kvorum::core::state::outcome::{Applied, ApplyResult};
-use kvorum::core::{LogEnd, Node, Record, Refusal, SessionBounds};
-use kvorum::crash::injected_bugs::Bug;
 use kvorum_collections::Kind;
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::history::{Notification, Step as HistoryStep};
+use kvorum_core::state::outcome::{Applied, ApplyResult};
+use kvorum_core::{LogEnd, Node, Record, Refusal, SessionBounds};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;

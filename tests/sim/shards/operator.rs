@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use kvorum::core::Node;
-use kvorum::core::shards::Extension;
+use kvorum_core::Node;
+use kvorum_core::shards::Extension;
 use kvorum_protocol::Op;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{LEASES, USERS};

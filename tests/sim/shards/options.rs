@@ -1,9 +1,9 @@
 //! The configuration that a seed selects. It enables only some faults.
 
-use kvorum::core::SessionBounds;
-use kvorum::storage::GROUP_BYTES_MAX;
+use kvorum_core::SessionBounds;
 use kvorum_protocol::{MemberList, Role};
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
+use kvorum_storage::GROUP_BYTES_MAX;
 
 use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS, REBUILD_SEEDS};
 use crate::world::chance::Chance;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::rebuild::{Order, VERSION_MARGIN, generation};
-use kvorum::core::shards::{REBUILT, Rejoin};
-use kvorum::snapshot;
+use kvorum_core::rebuild::{Order, VERSION_MARGIN, generation};
+use kvorum_core::shards::{REBUILT, Rejoin};
 use kvorum_protocol::shards::SlotSet;
+use kvorum_storage::snapshot;
 
 use super::disasters::ALL_TAGS;
 use super::operator::STORE;

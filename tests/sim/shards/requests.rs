@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use kvorum::core::{Lane, Node, Now, Options, ReadContext, Refusal, ReplyTo, StepRequest};
+use kvorum_core::{Lane, Node, Now, Options, ReadContext, Refusal, ReplyTo, StepRequest};
 use kvorum_protocol::command::{Call, SessionSequence};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Command, LogIndex, Op, Quorum};

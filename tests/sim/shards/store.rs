@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kvorum::core::shards::Trust;
-use kvorum::core::{Node, NodeConfig, Now, Output, Record, Reply};
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_core::shards::Trust;
+use kvorum_core::{Node, NodeConfig, Now, Output, Record, Reply};
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::shards::{Group, GroupMember};
 use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 use kvorum_replica::Replica;

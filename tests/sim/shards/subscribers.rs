@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum::crash::injected_bugs::Bug;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::Op;
 use kvorum_protocol::shards::{Envelope, Message as _, ROOT, Step};
 

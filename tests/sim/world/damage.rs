@@ -1,6 +1,6 @@
 //! Damage to the synced part of a log.
 
-use kvorum::disk::{BLOCK_BYTES, Disk};
+use kvorum_storage::disk::{BLOCK_BYTES, Disk};
 
 use super::time::SECOND;
 use super::{Death, Place, Test, World};
@@ -23,7 +23,7 @@ impl<T: Test> World<T> {
     }
 
     /// Draws a byte of the log that a later segment or the last group proves durable. Damage to
-    /// that group itself can look like a torn write (see [`kvorum::wal`]).
+    /// that group itself can look like a torn write (see [`kvorum_storage::wal`]).
     fn some_old_block(&mut self, place: Place, skipped: usize) -> Option<(String, usize)> {
         let disk = &self.machines[place].disk;
         let mut names = disk.list().expect("the disk works");

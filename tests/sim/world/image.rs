@@ -1,9 +1,9 @@
 //! The contents of a log, reconstructed from its records.
 
-use kvorum::core::{EntryId, LogEnd, Record, Recovery, ReplayError};
-use kvorum::storage::LogTail;
-use kvorum::wal::{LogState, RecordView, RecoverySink};
+use kvorum_core::{EntryId, LogEnd, Record, Recovery, ReplayError};
 use kvorum_protocol::{Batch, BatchHeader, LogIndex, Lsn, MemberList, NodeId, Op, Term};
+use kvorum_storage::LogTail;
+use kvorum_storage::wal::{LogState, RecordView, RecoverySink};
 
 /// The replicated log, the term and the vote that a sequence of records adds up to.
 #[derive(Clone, Default)]

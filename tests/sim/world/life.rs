@@ -2,14 +2,14 @@
 
 use std::error::Error;
 
-use kvorum::config::Fsync;
-use kvorum::core::{LogEnd, Node, NodeConfig, Recovery};
-use kvorum::snapshot::{self, SnapshotInfo};
-use kvorum::storage::{LogQueue, dirty_flag};
-use kvorum::wal::{self, Fetcher, Identity, WalConfig};
+use kvorum_core::{LogEnd, Node, NodeConfig, Recovery};
 use kvorum_protocol::LogIndex;
 use kvorum_replica::Replica;
 use kvorum_replica::snapshots::{IncrementalConfig, Snapshots, SnapshotsConfig};
+use kvorum_storage::Fsync;
+use kvorum_storage::snapshot::{self, SnapshotInfo};
+use kvorum_storage::wal::{self, Fetcher, Identity, WalConfig};
+use kvorum_storage::{LogQueue, dirty_flag};
 
 use super::image::{LogImage, Observed};
 use super::log::LogThread;

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum::config::Fsync;
-use kvorum::core::{DirtyFlag, Fetch, NextSegment, Record};
-use kvorum::storage::{Group, GroupWriter, LogStatus};
-use kvorum::wal::{LogBudget, SyncJob, WalError, Writer};
+use kvorum_core::{DirtyFlag, Fetch, NextSegment, Record};
 use kvorum_protocol::{LogIndex, Lsn, Op};
+use kvorum_storage::Fsync;
+use kvorum_storage::wal::{LogBudget, SyncJob, WalError, Writer};
+use kvorum_storage::{Group, GroupWriter, LogStatus};
 
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
 use super::trace::words_of_record;

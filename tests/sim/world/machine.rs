@@ -2,14 +2,14 @@
 
 use std::fmt::{self, Display};
 
-use kvorum::config::Fsync;
-use kvorum::core::{Node, SnapshotPart};
-use kvorum::storage::SnapshotDone;
-use kvorum::wal::Fetcher;
-use kvorum_protocol::peer::{Control, Message};
+use kvorum_core::{Node, SnapshotPart};
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Role};
 use kvorum_replica::Replica;
+use kvorum_storage::Fsync;
+use kvorum_storage::SnapshotDone;
+use kvorum_storage::wal::Fetcher;
 
 use super::log::LogThread;
 use super::requests::RequestQueue;
@@ -74,7 +74,6 @@ pub struct Process {
 
 pub enum Input {
     Message(NodeId, Message),
-    Control(NodeId, Control),
     Connected(Place),
     Lost(NodeId),
     Fetched(NodeId, LogIndex, Vec<Batch>),

@@ -22,17 +22,17 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Instant;
 
-use kvorum::core::state::State;
-use kvorum::core::{
+use kvorum_core::state::State;
+use kvorum_core::{
     DirtyFlag, Fetch, LogEnd, Node, NodeConfig, Now, Output, Record, Reply, SessionBounds,
     SnapshotFetch, SnapshotHead,
 };
-use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::LogTail;
-use kvorum::wal::SyncJob;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, Lsn, MemberList};
 use kvorum_replica::Replica;
+use kvorum_storage::LogTail;
+use kvorum_storage::wal::SyncJob;
 
 use crate::memory_disk::Moment;
 use chance::Chance;

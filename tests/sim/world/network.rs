@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Control, Lane, Message};
+use kvorum_protocol::peer::{Lane, Message};
 
 use super::chance::Chance;
 use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
@@ -252,24 +252,10 @@ impl<T: Test> World<T> {
     pub(super) fn send(&mut self, from: Place, to: Place, message: &Message) -> Checked {
         T::observe(self, from, Observation::Sent(to, message))?;
         let is_data = message.lane() == Lane::Bulk;
-        self.send_frame((from, to), (&encode(message), is_data), || words(message))
-    }
-
-    pub(super) fn send_control(&mut self, from: Place, to: Place, control: &Control) -> Checked {
-        let mut frame = Vec::new();
-        control.encode_frame(&mut frame);
-        self.send_frame((from, to), (&frame.into(), false), || format!("{control:?}"))
-    }
-
-    fn send_frame(
-        &mut self,
-        (from, to): (Place, Place),
-        (frame, is_data): (&Bytes, bool),
-        words: impl Fn() -> String,
-    ) -> Checked {
+        let frame = encode(message);
         let (now, id) = (self.now, self.machines[to].id);
         let Some(connection) = self.network.connection(from, to) else {
-            self.note_node(from, || format!("-> n{id} {} (no connection)", words()));
+            self.note_node(from, || format!("-> n{id} {} (no connection)", words(message)));
             return Ok(());
         };
         let arrivals = self.network.send(&mut self.chance, now, (from, to), (frame.len(), is_data));
@@ -279,13 +265,14 @@ impl<T: Test> World<T> {
                 [at] => format!("{} us", (at - now) / MICROSECOND),
                 all => format!("{} times", all.len()),
             };
-            format!("-> n{id} {} ({fate})", words())
+            format!("-> n{id} {} ({fate})", words(message))
         });
         let is_bounded = self.network.link(from, to).in_flight <= IN_FLIGHT_MAX;
         self.machines[from].ensure(is_bounded, "queues are bounded", format_args!("to n{id}"))?;
         for at in arrivals {
             let is_corrupt = self.chance.happens(self.network.options.flips);
-            let frame = if is_corrupt { flip_bits(&mut self.chance, frame) } else { frame.clone() };
+            let frame =
+                if is_corrupt { flip_bits(&mut self.chance, &frame) } else { frame.clone() };
             let packet = Packet { from, connection, frame, is_corrupt };
             self.schedule_for(to, at - now, ProcessEvent::Packet(packet));
         }
@@ -302,8 +289,7 @@ impl<T: Test> World<T> {
         let is_right = decoded.is_err() == packet.is_corrupt;
         self.machines[to].ensure(is_right, rule, format_args!("from n{id}: {decoded:?}"))?;
         match decoded {
-            Ok(Payload::Message(message)) => self.give(to, Input::Message(id, message)),
-            Ok(Payload::Control(control)) => self.give(to, Input::Control(id, control)),
+            Ok(message) => self.give(to, Input::Message(id, message)),
             Err(error) => {
                 self.note_node(to, || format!("closes the connection to n{id}: {error}"));
                 self.reconnect(packet.from, to);
@@ -321,22 +307,13 @@ fn encode(message: &Message) -> Bytes {
     frame.into()
 }
 
-#[derive(Debug)]
-enum Payload {
-    Message(Message),
-    Control(Control),
-}
-
-fn decode(frame: &Bytes) -> Result<Payload, DecodeError> {
+fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
     // A wrong length would misalign all later frames.
     if frame_bytes(frame, Phase::Open)? != Some(frame.len()) {
         return Err(DecodeError::Invalid("frame length"));
     }
-    if let Some(control) = Control::decode_frame(frame)? {
-        return Ok(Payload::Control(control));
-    }
     match wire::decode(frame)? {
-        Frame::Message(message) => Ok(Payload::Message(message)),
+        Frame::Message(message) => Ok(message),
         Frame::Durable { .. } => Err(DecodeError::Invalid("a frame that no core sends")),
     }
 }

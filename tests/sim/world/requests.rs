@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kvorum::core::delays::Delay;
-use kvorum::core::{Answer, Node, Output, ReadOutcome, Refusal, WriteOutcome};
+use kvorum_core::delays::Delay;
+use kvorum_core::{Answer, Node, Output, ReadOutcome, Refusal, WriteOutcome};
 use kvorum_protocol::Response;
 use kvorum_replica::Origin;
 

@@ -1,18 +1,18 @@
-//! Snapshots of simulated processes. The server's own code ([`kvorum::storage`]) schedules, writes
+//! Snapshots of simulated processes. The server's own code ([`kvorum_storage`]) schedules, writes
 //! and retains them, on a disk that takes virtual time and can fail. Each snapshot is loaded back
 //! at once and must match the model of the committed commands.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kvorum::core::state::State;
-use kvorum::core::state::store::tier::Tiering;
-use kvorum::core::{Answer, Reply, SnapshotFetch, SnapshotHead};
-use kvorum::disk::Disk;
-use kvorum::snapshot::{self, LoadOptions, PartReader, SnapshotError, SnapshotInfo};
-use kvorum::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
+use kvorum_core::state::State;
+use kvorum_core::state::store::tier::Tiering;
+use kvorum_core::{Answer, Reply, SnapshotFetch, SnapshotHead};
 use kvorum_protocol::ClusterId;
 use kvorum_replica::snapshots::{SnapshotSizes, Trigger};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{self, LoadOptions, PartReader, SnapshotError, SnapshotInfo};
+use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 
 use super::requests::OPERATOR;
 use super::time::{MILLISECOND, Time};

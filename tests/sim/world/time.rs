@@ -3,7 +3,7 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use kvorum::core::{Instant, Now};
+use kvorum_core::{Instant, Now};
 
 /// Nanoseconds since the beginning of the world.
 pub type Time = u64;

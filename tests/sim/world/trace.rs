@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kvorum::core::Record;
+use kvorum_core::Record;
 use kvorum_protocol::peer::{Append, Message, SnapshotChunk};
 
 use super::time::{MICROSECOND, Time};
@@ -141,6 +141,7 @@ pub fn words(message: &Message) -> String {
         Message::StateDiffers { term, index, hash, is_majority } => {
             format!("STATE_DIFFERS term={term} index={index} hash={hash:016x} {is_majority}")
         }
+        Message::Lease(_) | Message::Durability(_) | Message::Time { .. } => format!("{message:?}"),
     }
 }
 

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvorum::core::state::store::search::Indexing;
-use kvorum::core::state::store::tier::Tier;
-use kvorum::core::{Instant, Now};
-use kvorum::storage::{Group, SnapshotDone};
+use kvorum_core::state::store::search::Indexing;
+use kvorum_core::state::store::tier::Tier;
+use kvorum_core::{Instant, Now};
 use kvorum_protocol::{NodeId, cluster_version};
 use kvorum_replica::budget::{Volume, Volumes};
 use kvorum_replica::{Host, LogJob, Origin, Replica};
+use kvorum_storage::{Group, SnapshotDone};
 
 use super::requests::OPERATOR;
 use super::time::{MICROSECOND, MILLISECOND, Time};
@@ -127,9 +127,6 @@ impl<T: Test> Host for SimulatedHost<'_, T> {
         for (to, message) in &replica.out.messages {
             world.send(place, first + place_of(*to), message)?;
         }
-        for (to, control) in &replica.out.controls {
-            world.send_control(place, first + place_of(*to), control)?;
-        }
         let reads = replica.out.fetches.drain(..).map(ProcessEvent::ReadLog);
         for read in
             reads.chain(replica.out.snapshot_fetches.drain(..).map(ProcessEvent::ReadSnapshot))
@@ -224,7 +221,6 @@ impl<T: Test> SimulatedHost<'_, T> {
                     what,
                 )?;
             }
-            Input::Control(from, control) => node.receive_control(now, from, control),
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvorum::core::state::store::tier::Tiering;
+use kvorum_core::state::store::tier::Tiering;
 use kvorum_test_support::memory_volume::{Fault, MemoryVolume};
 use kvorum_values::ValueFiles;
 

@@ -3,21 +3,22 @@
 
 use bytes::Bytes;
 
+use super::durability::Durability;
 use super::forward::{Forward, ForwardReport};
 use super::frame::{
     self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, PUBLISH_HEAD_BYTES,
     SNAPSHOT_HEAD_BYTES, kind,
 };
-use super::message::{Append, Message, SnapshotChunk};
+use super::message::{Append, Lease, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
 use crate::limits::{
     FORWARDED_BYTES_MAX, LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX,
 };
-use crate::types::{LogIndex, Term};
+use crate::types::{LogIndex, LogTimeMs, Term};
 
-/// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired` or
-/// `is_majority`.
+/// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired`,
+/// `is_majority` or `is_promise`.
 const FLAG: u8 = 1;
 
 /// A frame received after the handshake.
@@ -111,6 +112,11 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         Message::StateDiffers { term, index, hash, is_majority } => {
             put(out, kind::STATE_DIFFERS, is_majority, &[term.0, index.0, hash]);
         }
+        Message::Lease(Lease { is_promise, term, monotonic_ns, wall_ms, duration_ms }) => {
+            put(out, kind::LEASE, is_promise, &[term.0, monotonic_ns, wall_ms, duration_ms]);
+        }
+        Message::Durability(frame) => frame.encode(out),
+        Message::Time { term, time } => put(out, kind::TIME, false, &[term.0, time.0]),
     }
     &[]
 }
@@ -162,8 +168,9 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             | kind::VOTE_REPLY
             | kind::APPEND_REJECT
             | kind::STATE_DIFFERS
+            | kind::LEASE
     );
-    if flags & !FLAG != 0 || flags == FLAG && !has_flag {
+    if kind != kind::DURABILITY && flags > u8::from(has_flag) {
         return Err(DecodeError::Invalid("frame flags"));
     }
     let flag = flags == FLAG;
@@ -273,6 +280,16 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let [leader, at, hash] = fields(body)?;
             let (term, index) = (leader_term(leader)?, index(at)?);
             Message::StateDiffers { term, index, hash, is_majority: flag }
+        }
+        kind::LEASE => {
+            let [leader, monotonic_ns, wall_ms, duration_ms] = fields(body)?;
+            let term = leader_term(leader)?;
+            Message::Lease(Lease { is_promise: flag, term, monotonic_ns, wall_ms, duration_ms })
+        }
+        kind::DURABILITY => Message::Durability(Durability::decode(flags, body)?),
+        kind::TIME => {
+            let [leader, time] = fields(body)?;
+            Message::Time { term: leader_term(leader)?, time: LogTimeMs(time) }
         }
         kind::DURABLE => {
             let [own, last] = fields(body)?;

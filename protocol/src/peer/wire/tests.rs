@@ -6,7 +6,7 @@ use super::*;
 use crate::batch::BatchBuilder;
 use crate::command::{Command, Op};
 use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, add_head_crc, frame_bytes};
-use crate::types::LogTimeMs;
+use crate::peer::{Level, Notice};
 
 /// The message as it travels.
 fn encoded(message: &Message) -> Bytes {
@@ -59,6 +59,17 @@ fn chunk() -> SnapshotChunk {
 /// One message of each kind.
 fn one_of_each() -> Vec<Message> {
     let (term, last, last_term) = (Term(5), LogIndex(12), Term(4));
+    let lease =
+        |is_promise| Lease { is_promise, term, monotonic_ns: 1, wall_ms: 2, duration_ms: 3 };
+    let durability = |level, notice| Message::Durability(Durability { term, level, notice });
+    let progress = Notice::Progress {
+        setting: Level::Relaxed,
+        uncertainty: Level::Replicated,
+        written: last,
+        wanted: LogIndex(2),
+        start: 3,
+    };
+    let policy = Notice::Policy { wanted: LogIndex(2), start: 3, target: last };
     vec![
         Message::PreVoteRequest { term, last, last_term },
         Message::PreVoteReply { term, granted: true },
@@ -103,6 +114,13 @@ fn one_of_each() -> Vec<Message> {
         Message::StateHashRequest { term, index: LogIndex(4096) },
         Message::StateHashReply { term, index: LogIndex(4096), hash: 0xa1 },
         Message::StateDiffers { term, index: LogIndex(4096), hash: 0xa1, is_majority: true },
+        Message::Lease(lease(false)),
+        Message::Lease(lease(true)),
+        durability(Level::Always, progress),
+        durability(Level::Replicated, policy),
+        durability(Level::Relaxed, Notice::Vote { claim: last }),
+        durability(Level::Always, Notice::PreVote { claim: last }),
+        Message::Time { term, time: LogTimeMs(7) },
     ]
 }
 
@@ -134,6 +152,13 @@ fn every_message_round_trips_and_prints_as_a_line() {
         "STATE_HASH_REQUEST term=5 leader=2 index=4096",
         "STATE_HASH_REPLY term=5 from=2 index=4096 hash=00000000000000a1",
         "STATE_DIFFERS term=5 leader=2 index=4096 hash=00000000000000a1 majority=true",
+        "LEASE term=5 from=2 promise=false duration_ms=3",
+        "LEASE term=5 from=2 promise=true duration_ms=3",
+        "DURABILITY term=5 from=2 level=always purpose=progress index=12",
+        "DURABILITY term=5 from=2 level=replicated purpose=policy index=12",
+        "DURABILITY term=5 from=2 level=relaxed purpose=vote index=12",
+        "DURABILITY term=5 from=2 level=always purpose=pre-vote index=12",
+        "TIME term=5 leader=2 time=7",
     ];
     let messages = one_of_each();
     assert_eq!(messages.len(), lines.len());

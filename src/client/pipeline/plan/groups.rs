@@ -17,7 +17,8 @@ use kvorum_protocol::shards::hash_slot;
 use super::lane::Lane;
 use super::slots::{SlotIndex, State};
 use super::{Plan, Stream, Terms, Waiting};
-use crate::route::{EndReason, ReadFrom, Router, Sequences, Tried};
+use crate::read_from::ReadFrom;
+use crate::route::{EndReason, Router, Sequences, Tried};
 
 /// The delay before a redirected request is sent again, because its handover may be unfinished.
 const REDIRECT_DELAY: Duration = Duration::from_millis(2);

@@ -34,7 +34,8 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, LogIndex, Op, Quorum, Request};
 
-use crate::route::{End, Found, NodeIndex, Numbered, ReadFrom, Router, Search, Target, Tried};
+use crate::read_from::ReadFrom;
+use crate::route::{End, Found, NodeIndex, Numbered, Router, Search, Target, Tried};
 use groups::{Group, Routing};
 use lane::{Entry, Lane, Silence};
 use slots::{Answer, SlotIndex, Slots, State};
@@ -188,8 +189,8 @@ impl Plan {
     }
 
     /// Whether a request to this server has no answer yet.
-    #[must_use]
-    pub fn is_asking(&self, node: NodeIndex) -> bool {
+    #[cfg(test)]
+    fn is_asking(&self, node: NodeIndex) -> bool {
         self.group.lanes.get(node.0).is_some_and(Lane::is_asking)
     }
 

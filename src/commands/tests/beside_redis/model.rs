@@ -313,10 +313,6 @@ impl KeyspaceMut for Model {
         self.events.push(format!("{name}:{}", key.escape_ascii()));
     }
 
-    fn notify_of(&mut self, _: Kind, name: &'static str, key: &[u8]) {
-        self.notify(Class::Generic, name, key);
-    }
-
     fn flush(&mut self, database: u8) {
         self.databases[usize::from(database)].clear();
     }

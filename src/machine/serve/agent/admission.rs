@@ -131,9 +131,9 @@ fn admit_new(
 /// is full, and their groups would then refuse writes or evict keys.
 pub(super) fn size_refusal(layout: &Layout, limits: &Limits<'_>) -> Option<String> {
     let (id, settings) = (layout.state.id, &layout.settings);
-    let floor = settings.resident_max.map(|bytes| bytes as u64);
+    let floor = settings.base.resident_max.map(|bytes| bytes as u64);
     let measured = DiskMeter::default().measure(std::slice::from_ref(&settings.base.data), &[])[0];
-    let keys = floor.filter(|_| settings.incremental_snapshots != Some(false));
+    let keys = floor.filter(|_| settings.base.incremental_snapshots != Some(false));
     // The limit rises with the part of the data that is never in the value files.
     let data = floor.map_or(0, |max| limits.share_of(id, Resource::Floor).unwrap_or(0).min(max));
     let usage = Usage { data, floor: floor.and(Some(data)), keys, ..Usage::default() };

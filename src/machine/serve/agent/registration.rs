@@ -1,8 +1,9 @@
 //! Records a machine's own facts in the placement.
 
 use kvorum_client::{Cause, Failure};
+use kvorum_commands::EvictionPolicy;
 use kvorum_commands::host_and_port;
-use kvorum_config::{Evict, MachineSettings};
+use kvorum_config::MachineSettings;
 use kvorum_placement::{
     Goal, Group, Machine, Member, Placement, SetAside, Stage, address_in_range,
 };
@@ -101,7 +102,7 @@ impl Agent {
             zone: zone.clone(),
             directory: Some(root.incarnation),
             policy: policy.clone(),
-            capacity: self.processes.memory.limit().filter(|_| base.evict == Evict::None),
+            capacity: self.processes.memory.limit().filter(|_| base.evict == EvictionPolicy::None),
             memory_max: base.memory_bytes_max,
             ..record.unwrap_or_default()
         });

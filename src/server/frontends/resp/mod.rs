@@ -509,7 +509,7 @@ impl RespFrontend {
     ) -> Option<Refusal> {
         match self.state.mode() {
             Mode::Sentinel if client.may_follow_sentinel(args) => None,
-            Mode::Sentinel if turn.server.redis.sentinel_anonymous && is_sentinel_query(args) => {
+            Mode::Sentinel if turn.server.config.sentinel_anonymous && is_sentinel_query(args) => {
                 None
             }
             _ => client.authorize(
@@ -665,7 +665,7 @@ impl RespFrontend {
     ) -> Result<(), Pause> {
         let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
-        let is_capped = turn.server.redis.reports_master && self.state.mode() == Mode::Standalone;
+        let is_capped = turn.server.config.reports_master && self.state.mode() == Mode::Standalone;
         let cap = is_capped.then_some(wait.others);
         let emit = |response: &Response<'_>| {
             self.errors.note_response(self.state.version(), command, shape, response);

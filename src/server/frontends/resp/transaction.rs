@@ -87,7 +87,7 @@ impl RespFrontend {
         let shared = turn.server.buffers.transaction_bytes_max(self.counted_queue_bytes);
         let own = client.memory_left().unwrap_or(usize::MAX);
         self.state.limit_transaction(TransactionLimits {
-            bytes_max: turn.server.redis.transaction_bytes_max,
+            bytes_max: turn.server.config.transaction_bytes_max,
             memory_bytes: shared
                 .max(limits.request_bytes_max())
                 .min(own.max(limits.ordinary().request_bytes_max())),

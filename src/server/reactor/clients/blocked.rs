@@ -34,7 +34,7 @@ pub(super) fn closes_for_outage(
 ) -> bool {
     is_outage(response)
         && node.leader().is_none()
-        && (server.has_python_workers || server.redis.reports_master)
+        && (server.has_python_workers || server.config.reports_master)
         && connection.client().forwards
         && connection
             .frontend()

@@ -39,7 +39,9 @@ impl Clients {
         events.iter().for_each(|event| self.pubsub.subscribers.announce(event, &mut sender));
         let disconnected = sender.into_disconnected();
         self.disconnect(disconnected, &mut group.replica);
-        if group.is_leader() && (was_leaderless || !was_leader) && !self.server.redis.reports_master
+        if group.is_leader()
+            && (was_leaderless || !was_leader)
+            && !self.server.config.reports_master
         {
             self.close_clients_that_cache_roles();
         }

@@ -261,9 +261,6 @@ impl RaftGroup {
             for (to, message) in &out.messages {
                 peers.send(now, *to, message);
             }
-            for (to, frame) in &out.controls {
-                peers.send_control(*to, frame);
-            }
         }
         if let Some(reader) = &mut self.reader {
             out.fetches.drain(..).for_each(|fetch| reader.submit(fetch));

@@ -28,7 +28,7 @@ use crate::workers::values::ValueHost;
 use directory::Data;
 use first_members::Start;
 use join::{AskMembers, Invitation};
-use kvorum_config::{Config, Settings};
+use kvorum_config::Config;
 
 /// Whether log writes bypass the page cache. See `wal/FORMAT.md`.
 const DIRECT_IO: bool = true;
@@ -50,11 +50,10 @@ pub struct Opened {
 /// # Errors
 /// The directory is unusable, belongs to another node, or is marked as diverged.
 pub fn open(
-    settings: &Settings,
+    config: &Config,
     ask: AskMembers<'_>,
     manager: &ServiceManager,
 ) -> Result<Opened, ServeError> {
-    let config = &settings.base;
     let file_disk = Arc::new(open_disk(config)?);
     let disk: Arc<dyn Disk> = file_disk.clone();
     if removed::is_recorded(&*disk) {
@@ -74,12 +73,12 @@ pub fn open(
     let configured = config.members.as_ref().filter(|members| members.members().len() > 1);
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
-    let values = ValueHost::new(settings);
+    let values = ValueHost::new(config);
     values::restore_links(&*disk)?;
-    let tiering = values::open(settings, values.clone())?;
+    let tiering = values::open(config, values.clone())?;
     let data = directory::open(config, &disk, cluster, tiering.as_ref(), manager)?;
     tiering.inspect(|it| _ = file_disk.value_files.set(Arc::downgrade(&it.files)));
-    read_lease::record(&*disk, settings.read_lease)
+    read_lease::record(&*disk, config.read_lease)
         .map_err(ServeError::system("update the file `read-lease` in the data directory"))?;
     if let Some(order) = crate::restart::ordered_rebuild() {
         rebuild::execute(&order, data, &disk, manager);

@@ -15,7 +15,7 @@ use crate::disks::VALUES_DIRECTORY;
 use crate::memory_pool::claim_resident_share;
 use crate::startup::error::ServeError;
 use crate::workers::values::VERIFY_NAME;
-use kvorum_config::Settings;
+use kvorum_config::Config;
 
 /// The settings of `--spill-everything`, with which few values stay in unwritten blocks.
 const TEST_SIZES: Sizes = Sizes { block_bytes: 4 << 10, segment_bytes_min: 1 << 20 };
@@ -45,11 +45,11 @@ pub fn restore_links(disk: &dyn Disk) -> Result<(), ServeError> {
 
 /// Deletes the files of the last run, and starts new ones if the settings ask for them. The data
 /// directory must be locked.
-pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>, ServeError> {
-    let path = settings.base.data.join(VALUES_DIRECTORY);
+pub fn open(config: &Config, host: Arc<dyn Host>) -> Result<Option<Tiering>, ServeError> {
+    let path = config.data.join(VALUES_DIRECTORY);
     let directory = clear(&path).map_err(|source| ServeError::File { path: path.clone(), source });
-    let spills_everything = settings.spills_everything;
-    let resident_max = match (settings.resident_max, &settings.supervised) {
+    let spills_everything = config.spills_everything;
+    let resident_max = match (config.resident_max, &config.supervised) {
         (Some(total), Some(member)) => claim_resident_share(member, total)
             .map_err(ServeError::system("open the machine's memory table"))?,
         (Some(total), None) => total,
@@ -63,10 +63,10 @@ pub fn open(settings: &Settings, host: Arc<dyn Host>) -> Result<Option<Tiering>,
     };
     let sizes = if spills_everything { TEST_SIZES } else { Sizes::default() };
     let mut directory = directory?;
-    if settings.incremental_snapshots != Some(false) {
+    if config.incremental_snapshots != Some(false) {
         directory.try_links();
     }
-    if settings.incremental_snapshots == Some(true) && !directory.can_link() {
+    if config.incremental_snapshots == Some(true) && !directory.can_link() {
         let source = io::Error::other(
             "its files cannot have hard links in the data directory, which incremental snapshots \
              need; keep it on the same mount, or set --incremental-snapshots false",

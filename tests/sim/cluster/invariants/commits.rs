@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use kvorum::core::SessionBounds;
+use kvorum_core::SessionBounds;
 use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, MemberList, Op, Term};
 
 use super::effects::Effects;

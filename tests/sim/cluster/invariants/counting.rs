@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::MemberProgress;
+use kvorum_core::MemberProgress;
 use kvorum_protocol::{LogIndex, Term};
 
 use crate::world::image::LogImage;

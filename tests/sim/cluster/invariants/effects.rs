@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::sessions::Sessions;
-use kvorum::core::state::store::Store;
+use kvorum_core::SessionBounds;
+use kvorum_core::state::sessions::Sessions;
+use kvorum_core::state::store::Store;
 use kvorum_protocol::command::{Call, Expected};
 use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};

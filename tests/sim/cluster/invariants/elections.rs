@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::Term;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{Durability, Lease, Message, Notice};
 
 use crate::world::{Checked, Place, ensure};
 
@@ -70,7 +70,14 @@ impl Elections {
     }
 }
 
-/// Whether a message names a term that its sender has not entered.
+/// Whether a message may name a term that its sender has not stored. A restart keeps the promise
+/// of a lease in any term.
 pub fn is_of_no_term(message: &Message) -> bool {
-    matches!(message, Message::PreVoteRequest { .. } | Message::PreVoteReply { granted: true, .. })
+    matches!(
+        message,
+        Message::PreVoteRequest { .. }
+            | Message::PreVoteReply { granted: true, .. }
+            | Message::Durability(Durability { notice: Notice::PreVote { .. }, .. })
+            | Message::Lease(Lease { is_promise: true, .. })
+    )
 }

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum::core::state::store::{Item as Stored, Store};
-use kvorum::watch::Target;
+use kvorum_core::state::store::{Item as Stored, Store};
 use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_replica::watch::Target;
 
 use crate::cluster::commands::{BLOCKS, Check, Commands, QUEUE, StreamModel};
 use crate::cluster::frontend::Outcome;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::state::store::Store;
-use kvorum::core::state::store::leases::{CONSUL_TIMER, etcd_id_of};
+use kvorum_core::state::store::Store;
+use kvorum_core::state::store::leases::{CONSUL_TIMER, etcd_id_of};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Removal;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};

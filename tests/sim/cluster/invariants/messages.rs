@@ -1,7 +1,7 @@
 //! A node sends no message that a crash could invalidate (Raft paper, figure 2: "updated on stable
 //! storage before responding").
 
-use kvorum::core::EntryId;
+use kvorum_core::EntryId;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, Term};
 

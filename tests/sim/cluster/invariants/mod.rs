@@ -18,11 +18,11 @@ mod monotonic;
 mod promises;
 mod watches;
 
-use kvorum::core::state::State;
-use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record, SnapshotHead};
-use kvorum::storage::LogTail;
+use kvorum_core::state::State;
+use kvorum_core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record, SnapshotHead};
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, Op, Term};
+use kvorum_storage::LogTail;
 
 use super::options::Options;
 use crate::world::image::LogImage;

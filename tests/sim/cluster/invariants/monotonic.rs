@@ -1,6 +1,6 @@
 //! Values that never decrease while a process runs.
 
-use kvorum::core::{NodeStatus, RaftRole};
+use kvorum_core::{NodeStatus, RaftRole};
 use kvorum_protocol::{LogIndex, Term};
 
 use crate::world::{Checked, Place, ensure};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::watch::Target;
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex};
+use kvorum_replica::watch::Target;
 
 use super::keys::{Keys, Written};
 use crate::world::{Checked, ensure};
