@@ -72,6 +72,7 @@ fn check_snapshot(state: &mut State) {
     let head = head_of(state);
     let disk = MemoryDisk::new();
     let mut writer = SnapshotWriter::create(disk.handle(), CLUSTER, &head).unwrap();
+    state.store.settle();
     state.store.begin_walk(index);
     loop {
         let mut items = Vec::new();
