@@ -10,15 +10,12 @@ use std::path::{Path, PathBuf};
 use kvorum_protocol::limits::{VALUE_BYTES_MAX, VALUE_BYTES_ORDINARY};
 use kvorum_state::store::tier::STEP_BYTES;
 
-use super::{Config, RawConfig};
+use super::{Config, RESIDENT_BYTES_MIN, RawConfig};
 
 const MIB: u64 = 1 << 20;
 
 /// The program, its stacks, the buffers of the log and of a snapshot that is being written.
 const BASE_BYTES: u64 = 20 * MIB;
-
-/// The lowest `--resident-max`.
-pub(super) const RESIDENT_BYTES_MIN: usize = 16 << 20;
 
 /// The values that wait for the disk, for a command or for a snapshot, with `--resident-max`.
 const TIERING_BYTES: u64 = 8 * STEP_BYTES as u64;

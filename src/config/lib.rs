@@ -76,6 +76,9 @@ const ARCHIVE_RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
 /// With the time of an order and of an upload, a write reaches the bucket within five seconds.
 const ARCHIVE_INTERVAL_DEFAULT: Duration = Duration::from_secs(3);
 
+/// The lowest `--resident-max`.
+const RESIDENT_BYTES_MIN: usize = 16 << 20;
+
 /// A shorter read lease would need more than 100 renewals a second.
 const READ_LEASE_MIN: Duration = Duration::from_millis(30);
 

@@ -11,8 +11,9 @@ use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
 
-use super::container::RESIDENT_BYTES_MIN;
-use super::{FollowerWrites, Fsync, LogFormat, READ_LEASE_MAX, READ_LEASE_MIN, TlsMode};
+use super::{
+    FollowerWrites, Fsync, LogFormat, READ_LEASE_MAX, READ_LEASE_MIN, RESIDENT_BYTES_MIN, TlsMode,
+};
 
 pub(super) fn node_id(word: &str) -> Result<NodeId, String> {
     match word.parse() {

@@ -40,7 +40,7 @@
 //!   server rejects one and accepts the next. In a sharded store, this holds for the requests of
 //!   each slot, also while it moves.
 //!
-//! [`plan`] describes the retry rules.
+//! The internal module `plan` describes the retry rules.
 //!
 //! # Caveats
 //! - A request is in flight until it is answered, and its reply is buffered until it is taken.
