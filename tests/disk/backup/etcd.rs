@@ -1,9 +1,9 @@
 //! Backups of the etcd keyspace.
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::disk::FileDisk;
-use kvorum::snapshot;
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::ClusterId;
