@@ -120,6 +120,31 @@ const UNSAFE: [&str; 22] = [
     "tests/allocations/counting.rs",
 ];
 
+/// The only code that may use the `Rules` of a cluster version.
+const USES_RULES: [&str; 18] = [
+    // The state machine, and two callers that pass rules to its functions.
+    "protocol/src/cluster_version.rs",
+    "src/collections/",
+    "src/commands/",
+    "src/etcd/",
+    "src/json/",
+    "src/scripting/",
+    "src/search/",
+    "src/state/",
+    "src/consul/api/agent.rs",
+    "src/formats/rdb.rs",
+    // Stored data, which can be of any cluster version.
+    "src/cli/shard/rebuild/plan.rs",
+    "src/core/rebuild.rs",
+    "src/core/recovery.rs",
+    "src/replica/snapshots/incremental.rs",
+    "src/storage/snapshot/",
+    "src/storage/wal/guard.rs",
+    // The raising of the version, and the upgrade from the previous release.
+    "src/core/replicated/versions.rs",
+    "src/core/raft/clock.rs",
+];
+
 /// A file is one concept. Its unit tests do not count.
 const FILE_LINES_MAX: usize = 1000;
 
@@ -254,6 +279,19 @@ fn the_pure_layers_do_no_io_and_read_no_clock() {
 #[test]
 fn storage_starts_no_thread_and_reads_no_clock() {
     report("storage has no thread, clock or randomness", &naming(&[STEPWISE], &NOT_STEPWISE));
+}
+
+#[test]
+fn only_the_state_machine_and_stored_data_depend_on_version_rules() {
+    let uses_rules = |source: &Source| {
+        let code = source.joined_code();
+        words(&code).any(|word| word == "Rules")
+            || code.replace(' ', "").contains("metadata.rules()")
+    };
+    let is_allowed = |source: &Source| USES_RULES.iter().any(|path| source.path.starts_with(path));
+    let product = sources().into_iter().filter(|it| it.in_crate().is_some());
+    let breaches = product.filter(|it| uses_rules(it) && !is_allowed(it)).map(|it| it.path);
+    report("ask `Versions` in core/replicated/versions.rs", &Vec::from_iter(breaches));
 }
 
 #[test]

@@ -26,9 +26,6 @@ pub const COLLECTIONS: u16 = 5;
 /// Adds streams, geospatial indexes, HyperLogLog, `DUMP` and `RESTORE`.
 pub const STREAMS: u16 = 6;
 
-/// Lets an entry name the member that has forwarded it.
-pub const FORWARDING: u16 = STREAMS;
-
 /// Adds the etcd keyspace.
 pub const ETCD: u16 = 7;
 
@@ -50,6 +47,10 @@ pub const RELEASE_0_1_6: u16 = 12;
 
 /// The highest version that this release supports.
 pub const NEWEST: u16 = RELEASE_0_1_6;
+
+/// The lowest version that a peer must accept, and that a leader runs. The stored version can be
+/// lower, until the first entry of a leader of this release raises it.
+pub const ACCEPTED_MIN: u16 = RELEASE_0_1_5;
 
 /// Each release, with the highest version that it supports.
 pub const RELEASES: &[(&str, u16)] = &[
@@ -92,8 +93,6 @@ rules! {
     COMMANDS {
         /// Entries can hold any command, TTLs and databases, and the state has metadata.
         has_commands,
-        /// Members exchange their clocks.
-        exchanges_clocks,
     }
     COUNTED_LOOPS {
         /// Script steps count interpreter loops, and all work of a command.
@@ -117,8 +116,6 @@ rules! {
         checks_memory_on_apply,
         /// An eviction skips a key that is no longer evictable.
         rechecks_evictions,
-        /// Followers report their reads to the leader, for LRU and LFU eviction.
-        shares_key_usage,
         /// `WATCH` detects a `SWAPDB` of two keys with the same version.
         watch_detects_swaps,
         /// ACL rules, checks and key specifications match those of Redis and Valkey.
@@ -167,8 +164,6 @@ rules! {
         has_attributes,
         /// Consul's catalog, sessions and locks exist.
         has_consul,
-        /// A leader reports `--resident-max` as the reason for refusing a forwarded write.
-        reports_resident_limit,
         /// `BITOP`, `GEOSEARCH` and `HSETEX` accept the options of Redis 8 and Valkey 9.
         has_redis_8_options,
         /// Scripts can use `server` and Valkey's other names.
@@ -188,8 +183,6 @@ rules! {
         disabling_renews_user,
         /// The commands with which clients discover the cluster need fewer permissions.
         permits_discovery,
-        /// The leader checks the user of a forwarded write.
-        checks_forwarded_users,
         /// Clients cannot write while an import follows a Redis.
         import_is_read_only,
         /// `IMPORT PRUNE` exists, and held hashes keep their version and database for it.
@@ -220,8 +213,6 @@ rules! {
         rebuilds_groups,
         /// The root passes each group's announcement on to the others.
         relays_announcements,
-        /// A group without subscribers refuses the messages of other groups.
-        refuses_unread_messages,
         /// The placement can have learners in all groups, and a number of voters for each.
         places_learners,
         /// A user can be limited to databases and services, and internal commands need the
@@ -229,10 +220,6 @@ rules! {
         isolates_applications,
         /// Consul's records have owners and further options, and hosts do not share ids.
         extends_consul,
-        /// A member keeps the promise of a read lease across a restart.
-        grants_read_leases,
-        /// A peer frame can have a checksum of its head.
-        has_head_crc,
         /// The data directory can have an incremental snapshot.
         has_incremental_snapshots,
         /// JSON documents and Bloom filters exist.
@@ -253,8 +240,6 @@ rules! {
         records_subscribers,
         /// The placement lists the members that machines have set aside after a rebuild.
         lists_set_aside_members,
-        /// A follower commits the entries that it and the leader have synced.
-        commits_on_followers,
         /// A leader may commit entries that no majority has synced.
         commits_unsynced,
         /// A transaction that starts with `PIPELINE` ends at a command that would block.
@@ -267,8 +252,6 @@ rules! {
         limits_work_by_path,
         /// The work of a path command on a large JSON document is that of the values it reaches.
         outlines_documents,
-        /// The leader records the size of the search indexes, which a rebuild reserves.
-        records_index_bytes,
         /// `RESTORE` and `FUNCTION RESTORE` try a payload of any version, also without a checksum.
         restores_any_version,
         /// `XADD`, `XREAD`, `XREADGROUP` and `ZSCAN` accept the options of Redis 8.10 and Valkey 9,
@@ -278,12 +261,8 @@ rules! {
         has_large_elements,
         /// A script can call `INFO`, `WAIT`, `WAITAOF` and `CLUSTER KEYSLOT`.
         widens_script_commands,
-        /// A leader reports that a forwarded write alone exceeds the disk limit.
-        reports_large_writes,
         /// A search index can have a `FILTER` and a `LANGUAGE`, and entries know its newer queries.
         has_index_filters,
-        /// A log can start beyond its snapshot, with entries that it goes on to truncate.
-        drops_truncated_segments,
     }
     RELEASE_0_1_6 {
         /// `ACL SETUSER` takes `nx` after its rules.

@@ -392,10 +392,6 @@ pub const FORWARDING_BYTES_SOFT: usize = 16 << 20;
 /// See [`FORWARDING_BYTES_SOFT`].
 pub const FORWARDING_WRITES_MAX: usize = 1 << 16;
 
-/// The longest pub/sub message, including its channel, that a non-leader forwards to the leader
-/// while a member does not support cluster version 6.
-pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
-
 /// The most bytes of one peer frame: a soft-full Append, plus the largest batch and the header.
 pub const PEER_FRAME_BYTES_MAX: usize = APPEND_BYTES_SOFT + BATCH_BYTES_MAX + 64;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use kvorum_commands::{DatabaseLimits, EvictionPolicy};
 use kvorum_consul::target::Networks;
 use kvorum_etcd::limits::Limits;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
 use super::container::RESIDENT_BYTES_MIN;
@@ -267,14 +266,6 @@ impl Settings {
         let resident_max = resident_max_of(raw)?;
         let base = Config::new(raw)?.shared_by(Footprint { members, resident_max }, raw, limits);
         let held = given(raw, "hold_cluster_version", value::held_version)?.flatten();
-        let limits = |word: &str| match word.parse::<DatabaseLimits>()? {
-            all if !all.is_empty()
-                && held.is_some_and(|it| !Rules::of(it).isolates_applications) =>
-            {
-                Err("possible below cluster version 10; remove --hold-cluster-version".into())
-            }
-            all => Ok(all),
-        };
         let lease = |word: &str| match word.parse().map(Duration::from_millis) {
             Ok(Duration::ZERO) => Ok(None),
             Ok(lease) if (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&lease) => Ok(Some(lease)),
@@ -287,7 +278,8 @@ impl Settings {
             protected_mode: given(raw, "protected_mode", value::boolean)?,
             tls_cert_login: given(raw, "tls_cert_login", value::boolean)?.unwrap_or(true),
             read_lease: given(raw, "read_lease_ms", lease)?.flatten(),
-            database_limits: given(raw, "database_limits", limits)?.unwrap_or_default(),
+            database_limits: given(raw, "database_limits", |word| Ok(word.parse()?))?
+                .unwrap_or_default(),
             exact_policy: given(raw, "evict", value::evict)?.unwrap_or_default(),
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,

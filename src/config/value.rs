@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvorum_bucket::Address;
 use kvorum_commands::EvictionPolicy;
-use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES, is_supported};
+use kvorum_protocol::cluster_version::{ACCEPTED_MIN, NEWEST, RELEASES};
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
@@ -44,12 +44,13 @@ pub(super) fn number(word: &str, max: u64) -> Result<u64, String> {
 
 pub(super) fn held_version(word: &str) -> Result<Option<u16>, String> {
     match word.parse() {
-        Ok(version) if is_supported(version) => Ok(Some(version)),
+        Ok(version @ ACCEPTED_MIN..=NEWEST) => Ok(Some(version)),
         _ if word == "none" => Ok(None),
         _ => {
-            let releases = RELEASES.iter().map(|(release, it)| format!("{it} for {release}"));
+            let releases = RELEASES.iter().filter(|(_, it)| *it >= ACCEPTED_MIN);
+            let releases = releases.map(|(release, it)| format!("{it} for {release}"));
             let releases = releases.collect::<Vec<_>>().join(", ");
-            Err(format!("'none' or a cluster version from {OLDEST} to {NEWEST}: {releases}"))
+            Err(format!("'none' or a cluster version from {ACCEPTED_MIN} to {NEWEST}: {releases}"))
         }
     }
 }

@@ -11,7 +11,6 @@
 //!   [`limits`].
 //! - `duties`: expiry, eviction, compaction and state hash checks.
 //! - [`shards`]: the leader's work in a sharded store, such as moving slots.
-//! - `legacy`: code that serves only older releases.
 //! - `requests`: client requests, from admission to reply, and their forwarding.
 //! - `recovery`: rebuilds the state from a snapshot and the log.
 //! - `node`: the [`Node`], which composes all of these and produces the [`Output`].
@@ -47,7 +46,6 @@ pub mod conditions;
 mod config;
 pub mod delays;
 mod duties;
-mod legacy;
 mod node;
 mod options;
 mod output;

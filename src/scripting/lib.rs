@@ -54,8 +54,7 @@ const OVER_SETTING: &[u8] = b"-ERR the script is over the limits of steps and me
 
 /// Returns how many steps the scripts of one entry, or of one read, may take together. A Lua
 /// instruction is one step. `setting` returns the replicated `script-steps-max`.
-#[must_use]
-pub fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
+fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
     if Rules::of(cluster_version).replicates_settings { setting() } else { FIXED_STEPS_MAX }
 }
 

@@ -3,7 +3,7 @@
 use kvorum::client::{Client, Error, Options};
 use kvorum_core::Refusal;
 use kvorum_machine::replies::is_transient;
-use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::cluster_version::ACCEPTED_MIN;
 use kvorum_protocol::detail::{Detail, denied_command, states_not_applied};
 
 use crate::support::cluster::Cluster;
@@ -11,8 +11,8 @@ use crate::support::resp::{Resp, ask};
 use crate::support::server::Server;
 use crate::support::until;
 
-/// A write that needs a cluster version above [`SHARDS`].
-const NEW_COMMAND: &[&str] = &["MCSET", "key", "value"];
+/// A write that needs a cluster version above [`ACCEPTED_MIN`].
+const NEW_COMMAND: &[&str] = &["CLIENT", "UNPAUSE"];
 
 fn error_of(address: &str, words: &[&str]) -> Error {
     Client::unrouted([address], Options::default()).unwrap().command(words).unwrap_err()
@@ -76,7 +76,7 @@ fn the_messages_of_limits_and_permissions_have_their_details() {
 #[test]
 fn a_low_cluster_version_is_transient_until_an_old_member_reports() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
-    let hold = ["--hold-cluster-version", &SHARDS.to_string()];
+    let hold = ["--hold-cluster-version", &ACCEPTED_MIN.to_string()];
     (1..=3).for_each(|id| cluster.start_node_with(id, &hold));
     cluster.wait_until_applied(&[1, 2, 3]);
     (1..=3).for_each(|id| cluster.kill(id));

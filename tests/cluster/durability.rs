@@ -118,7 +118,7 @@ fn no_write_waits_for_a_sync_except_for_a_lock_or_an_export() {
 }
 
 #[test]
-fn replicated_is_always_without_all_voters_or_the_cluster_version() {
+fn replicated_is_always_without_all_voters() {
     let mut cluster = Cluster::start_with(3, 0, &["--fsync", "replicated"]);
     await_level(&cluster, "replicated");
     let follower = cluster.followers()[0];
@@ -128,13 +128,6 @@ fn replicated_is_always_without_all_voters_or_the_cluster_version() {
     assert_eq!(run(&cluster, cluster.leader(), "SET key 1"), "+OK");
     cluster.start_node(follower);
     await_level(&cluster, "replicated");
-
-    let flags = ["--fsync", "replicated", "--hold-cluster-version", "10"];
-    let mut held = Cluster::start_with(3, 0, &flags);
-    let leader = held.leader();
-    assert_eq!(run(&held, leader, "SET key 1"), "+OK");
-    assert_eq!(held.node(leader).status("durability"), "always");
-    assert!(held.terminate(leader).stderr.contains("until cluster version 11"));
 }
 
 #[test]

@@ -155,7 +155,6 @@ fn a_transaction_over_a_limit_gets_the_number_and_the_remedy() {
     let value = "x".repeat(5 << 20);
     for (flags, limit, remedy) in [
         (["--transaction-bytes-max", "6mb"], 6 << 20, "--transaction-bytes-max"),
-        (["--hold-cluster-version", "8"], 8_454_207, "cluster version 9"),
         (["--memory-per-address-max", "8mb"], 8_454_207, "memory limit"),
     ] {
         let server = Server::start(&[flags, ["--value-bytes-max", "8mb"]].concat());

@@ -141,16 +141,6 @@ fn an_only_voter_with_a_lease_leads_when_it_is_ready() {
     assert_eq!(cluster.node(1).status("role"), "leader");
 }
 
-#[test]
-fn a_cluster_of_an_older_version_has_no_lease() {
-    let flags = [&LEASE[..], &["--hold-cluster-version", "9"]].concat();
-    let cluster = Cluster::start_with(3, 0, &flags);
-    let mut client = Resp::connect(cluster.address(cluster.leader()));
-    // Each read takes a round, after which a requested promise would have arrived.
-    (0..200).for_each(|_| assert_eq!(ask(&mut client, "EXISTS n"), ":0"));
-    assert_eq!(cluster.node(cluster.leader()).status("read_lease"), "no");
-}
-
 mod slow {
     use super::*;
 

@@ -16,5 +16,6 @@ mod one_state;
 mod scripts;
 mod search;
 mod tiering;
+mod versions;
 
 use kvorum_test_support as support;

@@ -15,7 +15,6 @@ use kvorum_protocol::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::support::log_workload::budget;
 use crate::support::memory_disk::MemoryDisk;
 
 /// Small segments, so that there are many.
@@ -193,7 +192,6 @@ fn a_batch_that_comes_back_after_a_truncation_is_found() {
 fn entries_are_found_in_a_log_that_starts_with_truncated_ones() {
     let disk = MemoryDisk::new();
     let mut log = Log::open(disk.handle(), WalConfig { recycle_bytes_max: 0, ..config() });
-    log.writer.set_budget(budget(true));
     (0..30).for_each(|_| log.batch(1, 7000));
     log.truncate(29);
     log.enter_term();

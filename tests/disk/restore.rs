@@ -141,7 +141,7 @@ fn a_directory_with_a_snapshot_and_a_later_restart_is_restored() {
 fn the_guard_of_deleted_data_is_removed() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join(GUARD), "").unwrap();
-    Server::start_in(directory.path(), &["--hold-cluster-version", "8"]).terminate();
+    Server::start_in(directory.path(), &["--hold-cluster-version", "11"]).terminate();
     assert!(!directory.path().join(GUARD).exists());
 }
 

@@ -157,9 +157,7 @@ pub fn to_theirs(
         | Message::ReadIndexReply { .. }
         | Message::Forward(_)
         | Message::ForwardReport(_)
-        | Message::PublishRequest { .. }
         | Message::KeysRead { .. }
-        | Message::PublishReply { .. }
         | Message::DurableRequest { .. }
         | Message::DurableReply { .. }
         | Message::SnapshotChunk(_)

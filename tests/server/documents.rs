@@ -119,22 +119,6 @@ fn permissions_cover_their_categories_and_all_their_keys() {
 }
 
 #[test]
-fn a_held_cluster_version_stores_neither_type() {
-    let (newest, held) = (Server::start(&[]), Server::start(&["--hold-cluster-version", "9"]));
-    let mut client = expect(&held, "EVAL redis.call('JSON.GET','k') 0 -> -ERR Unknown");
-    for line in ["JSON.SET k $ 1", "BF.ADD k a", "CONVERT k JSON", "ACL SETUSER ada +@json"] {
-        let reply = ask(&mut client, line);
-        assert!(reply.contains("cluster version 10"), "{line}: {reply}");
-    }
-    expect(&newest, "JSON.SET k $ 1 -> +OK");
-    let [newest, held] =
-        [&newest, &held].map(|it| Client::connect([it.address()], Options::default()).unwrap());
-    let payload = newest.command(&["DUMP", "k"]).unwrap();
-    held.command(&[b"RESTORE", &b"k"[..], b"0", payload.as_bytes().unwrap()]).unwrap_err();
-    assert_eq!(ask(&mut client, "DBSIZE"), ":0");
-}
-
-#[test]
 fn a_full_store_accepts_only_removals() {
     expect(
         &Server::start(&["--memory-max", "4mb"]),

@@ -89,8 +89,8 @@ fn every_command_that_redis_allows_in_scripts_works_or_is_listed_as_refused() {
 }
 
 #[test]
-fn node_local_commands_in_a_script_have_fixed_replies_from_cluster_version_11() {
-    let (server, held) = (Server::start(&[]), Server::start(&["--hold-cluster-version", "10"]));
+fn node_local_commands_in_a_script_have_fixed_replies() {
+    let server = Server::start(&[]);
     for (call, reply) in [
         ("INFO server", "$31 # Server\r\nredis_version:7.4.0"),
         ("WAIT 1 0", ":0"),
@@ -99,7 +99,6 @@ fn node_local_commands_in_a_script_have_fixed_replies_from_cluster_version_11() 
     ] {
         let line = format!("EVAL return(redis.call(unpack(ARGV))) 0 {call}");
         assert_eq!(ask(&mut Resp::connect(server.address()), &line), reply);
-        assert!(ask(&mut Resp::connect(held.address()), &line).contains("not allowed"), "{call}");
     }
 }
 

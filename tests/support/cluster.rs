@@ -138,8 +138,19 @@ impl Cluster {
 
     /// Starts a node with the binary of another release, which may fail.
     pub fn try_start_release(&mut self, id: usize, binary: &Path) -> Result<(), Exit> {
+        self.try_start_release_with(id, binary, &[])
+    }
+
+    /// Starts a node with the binary of another release and further flags, which may fail.
+    pub fn try_start_release_with(
+        &mut self,
+        id: usize,
+        binary: &Path,
+        more: &[&str],
+    ) -> Result<(), Exit> {
         let arguments = self.arguments_of(id);
-        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        let arguments: Vec<&str> =
+            arguments.iter().map(String::as_str).chain(more.iter().copied()).collect();
         let server = Server::try_start_by(kvorum_at(binary), &self.data(id), &arguments)?;
         self.nodes[id - 1].server = Some(server);
         Ok(())

@@ -29,9 +29,9 @@ pub fn config() -> WalConfig {
 }
 
 /// Returns a budget that lowers no limit.
-pub fn budget(drops_truncated: bool) -> LogBudget {
+fn budget() -> LogBudget {
     let (segment_bytes_max, recycle_bytes_max) = (u64::MAX, u64::MAX);
-    LogBudget { segment_bytes_max, recycle_bytes_max, drops_truncated, ..LogBudget::default() }
+    LogBudget { segment_bytes_max, recycle_bytes_max, ..LogBudget::default() }
 }
 
 /// A record, in a form that can be compared.
@@ -189,7 +189,7 @@ impl Running {
         let mut replayed = Replayed::default();
         let config = WalConfig { snapshot_index: journal.released, ..config };
         let (mut writer, recovered) = wal::open(disk.handle(), config, &mut replayed)?;
-        writer.set_budget(budget(true));
+        writer.set_budget(budget());
         journal.check(&replayed, &recovered);
         let Summed { term, ends, .. } = journal.summed();
         let lsn = recovered.last_lsn;
@@ -457,7 +457,7 @@ pub fn run_deposed_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
 
 /// Returns the budget of a member that has stopped for lack of space.
 pub fn stopped_budget() -> LogBudget {
-    LogBudget { segment_bytes_max: 0, replaces_oversized: true, ..budget(true) }
+    LogBudget { segment_bytes_max: 0, replaces_oversized: true, ..budget() }
 }
 
 /// Runs the workload of a member that stops twice for lack of space, and replaces its
@@ -470,7 +470,7 @@ pub fn run_stopped_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
         if is_buffered {
             log.writer.use_page_cache(false);
         }
-        log.writer.set_budget(budget(true));
+        log.writer.set_budget(budget());
         for _ in 0..7 {
             log.batch(journal, 7000);
             log.sync(journal)?;

@@ -1,5 +1,4 @@
-//! The DURABILITY frame, with which members confirm entries before they have synced them. It is
-//! sent only to nodes that accept cluster version 11.
+//! The DURABILITY frame, with which members confirm entries before they have synced them.
 
 use super::frame::{self, kind};
 use super::wire::{fields, leader_term, put};

@@ -17,8 +17,7 @@ use std::ops::Range;
 
 use crate::error::DecodeError;
 use crate::limits::{
-    FORWARDED_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, REPORTED_READS_MAX,
-    SNAPSHOT_CHUNK_BYTES_MAX,
+    HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, REPORTED_READS_MAX, SNAPSHOT_CHUNK_BYTES_MAX,
 };
 
 /// Bytes before the body.
@@ -50,9 +49,6 @@ pub const APPEND_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 4 * 8;
 
 /// Bytes of a snapshot chunk frame before its data.
 pub const SNAPSHOT_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 6 * 8;
-
-/// Bytes of a forwarded publish frame before its command.
-pub const PUBLISH_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 2 * 8;
 
 /// Bytes of a report of reads before its hashes.
 pub const KEYS_READ_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 8;
@@ -88,8 +84,6 @@ pub mod kind {
     pub const STATE_HASH_REPLY: u8 = 0x21;
     pub const STATE_DIFFERS: u8 = 0x22;
     pub const CLOCK: u8 = 0x23;
-    pub const PUBLISH_REQUEST: u8 = 0x24;
-    pub const PUBLISH_REPLY: u8 = 0x25;
     pub const KEYS_READ: u8 = 0x26;
     pub const FORWARD: u8 = 0x27;
     pub const FORWARD_REPORT: u8 = 0x28;
@@ -128,9 +122,8 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
         (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
-        (Phase::Open, kind::PUBLISH_REQUEST) => PUBLISH_HEAD_BYTES + FORWARDED_BYTES_MAX,
         (Phase::Open, kind::KEYS_READ) => KEYS_READ_HEAD_BYTES + 4 * REPORTED_READS_MAX,
-        (Phase::Open, kind::PRE_VOTE_REQUEST..=kind::PUBLISH_REPLY | kind::LEASE..=kind::TIME) => {
+        (Phase::Open, kind::PRE_VOTE_REQUEST..=kind::CLOCK | kind::LEASE..=kind::TIME) => {
             SMALL_FRAME_BYTES_MAX
         }
         _ => return Err(DecodeError::UnknownOpcode(kind)),
@@ -150,16 +143,15 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
 }
 
 /// Sets `head_crc` in the encoded frame at the start of `frame`, if its kind allows a large frame
-/// whose length nothing else verifies. The receiver must accept cluster version 10.
+/// whose length nothing else verifies.
 ///
 /// After a corrupted length, the receiver would take all later frames for the missing body. On an
 /// idle connection, the wait can last for days, and the heartbeats of the other lane hide it.
 #[inline]
 pub fn add_head_crc(frame: &mut [u8]) {
-    use kind::{FORWARD, FORWARD_REPORT, KEYS_READ, PRESENCE, PUBLISH_REQUEST, SNAPSHOT_CHUNK};
+    use kind::{FORWARD, FORWARD_REPORT, KEYS_READ, PRESENCE, SNAPSHOT_CHUNK};
     if let Some(head) = frame.first_chunk_mut::<FRAME_HEAD_BYTES>()
-        && let SNAPSHOT_CHUNK | PUBLISH_REQUEST | KEYS_READ | FORWARD | FORWARD_REPORT | PRESENCE =
-            head[8]
+        && let SNAPSHOT_CHUNK | KEYS_READ | FORWARD | FORWARD_REPORT | PRESENCE = head[8]
     {
         let crc = head_crc(head);
         head[HEAD_CRC].copy_from_slice(&crc);

@@ -9,13 +9,12 @@
 //! +---------+-------+---------------+-------+-------------+---------
 //! | durable | nonce | members_index | count | address_len | address
 //! +---------+-------+---------------+-------+-------------+---------
-//! from version 4 on, before the address: u16 cluster_version, u16 http_port
+//! before the address: u16 cluster_version, u16 http_port
 //! then count times: u16 id, u64 incarnation, in ascending order of the ids
 //! ```
 
+use super::VERSION;
 use super::message::Lane;
-use super::{VERSION, VERSION_MIN};
-use crate::cluster_version::{self, Rules};
 use crate::error::DecodeError;
 use crate::limits::{LOG_INDEX_MAX, MEMBERS_MAX, TERM_MAX};
 use crate::membership::is_address;
@@ -24,18 +23,17 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 const FLAG_SECRET: u8 = 1;
 const LANE_CONTROL: u8 = 0;
 const LANE_BULK: u8 = 1;
-const FIXED_BYTES: usize = 91;
+const FIXED_BYTES: usize = 95;
 const KNOWN_BYTES: usize = 10;
 
 /// One side's part of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// The connection's protocol version, chosen by the dialer.
+    /// The sender's protocol version.
     pub version: u16,
-    /// The sender's highest supported [cluster version](cluster_version). Absent in protocol
-    /// version 3, which implies the oldest.
+    /// The sender's highest supported [cluster version](crate::cluster_version).
     pub cluster_version: u16,
-    /// The sender's HTTP port on its client host, or 0 for none. Absent in protocol version 3.
+    /// The sender's HTTP port on its client host, or 0 for none.
     pub http_port: u16,
     /// The sender.
     pub from: NodeId,
@@ -75,8 +73,7 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// Returns the [`address`](Introduction::address) of a node that has moved. Older releases
-    /// parse it as one address, and use it only for a node that is not in their list.
+    /// Returns the [`address`](Introduction::address) of a node that has moved.
     #[must_use]
     pub fn address_of(client: &str, peer: &str) -> String {
         let both = format!("{client},{peer}");
@@ -117,10 +114,8 @@ impl Introduction {
         out.extend_from_slice(&self.members_index.0.to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
         out.push(u8::try_from(self.address.len()).expect("bounded by ADDRESS_BYTES_MAX"));
-        if self.version > VERSION_MIN {
-            out.extend_from_slice(&self.cluster_version.to_le_bytes());
-            out.extend_from_slice(&self.http_port.to_le_bytes());
-        }
+        out.extend_from_slice(&self.cluster_version.to_le_bytes());
+        out.extend_from_slice(&self.http_port.to_le_bytes());
         out.extend_from_slice(self.address.as_bytes());
         for (id, incarnation) in &self.known {
             out.extend_from_slice(&id.0.to_le_bytes());
@@ -128,22 +123,13 @@ impl Introduction {
         }
     }
 
-    /// Decodes an introduction of any supported version that fills `body` exactly.
+    /// Decodes an introduction that fills `body` exactly.
     pub(super) fn decode(body: &[u8]) -> Result<Introduction, DecodeError> {
         let (fixed, rest) =
             body.split_first_chunk::<FIXED_BYTES>().ok_or(DecodeError::Truncated)?;
         let version = u16::from_le_bytes([fixed[0], fixed[1]]);
-        let (cluster_version, http_port, rest) = match version {
-            VERSION_MIN => (cluster_version::OLDEST, 0, rest),
-            VERSION => {
-                let (&[c0, c1, p0, p1], rest) =
-                    rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-                (u16::from_le_bytes([c0, c1]), u16::from_le_bytes([p0, p1]), rest)
-            }
-            _ => return Err(DecodeError::Invalid("version")),
-        };
-        if !Rules::of(cluster_version).includes(cluster_version::OLDEST) {
-            return Err(DecodeError::Invalid("cluster version"));
+        if version != VERSION {
+            return Err(DecodeError::Invalid("version"));
         }
         let (address, known) =
             rest.split_at_checked(usize::from(fixed[90])).ok_or(DecodeError::Truncated)?;
@@ -176,8 +162,8 @@ impl Introduction {
         }
         Ok(Introduction {
             version,
-            cluster_version,
-            http_port,
+            cluster_version: u16_at(91),
+            http_port: u16_at(93),
             from,
             to,
             lane,

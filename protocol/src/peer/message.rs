@@ -88,7 +88,7 @@ pub enum Message {
         durable: LogIndex,
     },
     /// The sender's wall clock, sent along with heartbeats, their replies and votes. The leader
-    /// derives log time from the clocks of a majority of voters. Not in protocol version 3.
+    /// derives log time from the clocks of a majority of voters.
     Clock {
         /// The sender's term.
         term: Term,
@@ -162,30 +162,11 @@ pub enum Message {
         /// Whether `hash` has a majority.
         is_majority: bool,
     },
-    /// Forwards clients' writes. Sent only to a leader that supports cluster version 6.
+    /// Forwards clients' writes.
     Forward(Forward),
     /// The leader's progress with forwarded writes.
     ForwardReport(ForwardReport),
-    /// Forwards a pub/sub message before cluster version 6. Not in protocol version 3.
-    PublishRequest {
-        /// The member's term.
-        term: Term,
-        /// Chosen by the member, larger each time.
-        id: u64,
-        /// The command: a [`Call`](crate::command::Call).
-        call: Bytes,
-    },
-    /// The reply to a `PublishRequest`.
-    PublishReply {
-        /// The leader's term.
-        term: Term,
-        /// From the request.
-        id: u64,
-        /// The message's log index, or 0 if it was definitely not appended.
-        index: LogIndex,
-    },
-    /// Keys that clients have read at a member, for the leader's LRU or LFU eviction. Sent only to
-    /// a leader that supports cluster version 4.
+    /// Keys that clients have read at a member, for the leader's LRU or LFU eviction.
     KeysRead {
         /// The member's term.
         term: Term,
@@ -277,8 +258,6 @@ impl Message {
             | Message::StateHashReply { term, .. }
             | Message::Forward(Forward { term, .. })
             | Message::ForwardReport(ForwardReport { term, .. })
-            | Message::PublishRequest { term, .. }
-            | Message::PublishReply { term, .. }
             | Message::KeysRead { term, .. }
             | Message::StateDiffers { term, .. } => term,
         }
@@ -289,7 +268,7 @@ impl Message {
     pub fn lane(&self) -> Lane {
         match self {
             Message::Append(_) | Message::SnapshotChunk(_) | Message::Forward(_) => Lane::Bulk,
-            Message::PublishRequest { .. } | Message::KeysRead { .. } => Lane::Bulk,
+            Message::KeysRead { .. } => Lane::Bulk,
             _ => Lane::Control,
         }
     }

@@ -35,11 +35,8 @@ pub use secret::{SECRET_BYTES_MIN, Secret};
 pub use time::LeaderTime;
 pub use trace::Trace;
 
-/// The newest supported version of the peer protocol.
+/// The version of the peer protocol.
 pub const VERSION: u16 = 4;
-
-/// The oldest one. It has neither cluster versions nor [`Message::Clock`].
-pub const VERSION_MIN: u16 = 3;
 
 /// A rebuild of a group starts at the next multiple of this term, which elections never reach.
 pub const TERMS_PER_GENERATION: u64 = 1_000_000_000;

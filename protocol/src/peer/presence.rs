@@ -1,5 +1,5 @@
 //! The PRESENCE frame, with which a node reports its subscribers and blocked clients to another
-//! member. It never reaches Raft. It is sent only between nodes that accept cluster version 9.
+//! member. It never reaches Raft.
 
 use prost::Message as _;
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use super::VERSION;
 use super::introduction::Introduction;
-use super::{VERSION, VERSION_MIN};
-use crate::cluster_version::first_release;
+use crate::cluster_version::{ACCEPTED_MIN, first_release};
 use crate::types::{LogIndex, NodeId};
 
 /// The longest refusal message, in bytes.
@@ -39,7 +39,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The peer does not accept the cluster version that is in effect.
+    /// The peer does not accept the cluster version that is in effect, or [`ACCEPTED_MIN`].
     pub const CLUSTER_VERSION: Reason = Reason::Other(11);
 
     pub(super) fn code(self) -> u8 {
@@ -125,6 +125,21 @@ impl Rejection {
         )
     }
 
+    /// `theirs` runs a release, or has a hold, below [`ACCEPTED_MIN`].
+    #[must_use]
+    pub fn below_minimum(theirs: &Introduction) -> Rejection {
+        let Introduction { from, to, cluster_version: accepted, .. } = theirs;
+        let release = first_release(ACCEPTED_MIN).unwrap_or_default();
+        Rejection::new(
+            Reason::CLUSTER_VERSION,
+            format!(
+                "node {to} needs peers that accept cluster version {ACCEPTED_MIN}, but node {from} \
+                 accepts at most {accepted}; first upgrade node {from} to release {release}, and \
+                 remove its --hold-cluster-version"
+            ),
+        )
+    }
+
     /// `own` requires TLS.
     #[must_use]
     pub fn needs_tls(own: NodeId) -> Rejection {
@@ -147,11 +162,12 @@ impl Rejection {
     }
 
     pub(super) fn version(own: NodeId, theirs: u16) -> Rejection {
+        let release = first_release(ACCEPTED_MIN).unwrap_or_default();
         Rejection::new(
             Reason::Version,
             format!(
-                "node {own} supports versions {VERSION_MIN} to {VERSION} of the peer protocol, \
-                 but its peer uses version {theirs}; run the same release on all nodes"
+                "node {own} uses version {VERSION} of the peer protocol, and its peer version \
+                 {theirs}; upgrade the older one, at least to release {release}"
             ),
         )
     }

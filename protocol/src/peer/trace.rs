@@ -73,14 +73,8 @@ impl fmt::Display for Trace<'_> {
                 write!(f, "FORWARD_REPORT term={term} leader={from} ")?;
                 write!(f, "processed={processed} last_index={last_index}")
             }
-            Message::PublishRequest { term, id, ref call } => {
-                write!(f, "PUBLISH_REQUEST term={term} from={from} id={id} bytes={}", call.len())
-            }
             Message::KeysRead { term, ref hashes } => {
                 write!(f, "KEYS_READ term={term} from={from} reads={}", hashes.len() / 4)
-            }
-            Message::PublishReply { term, id, index } => {
-                write!(f, "PUBLISH_REPLY term={term} leader={from} id={id} index={index}")
             }
             Message::DurableRequest { term, id } => {
                 write!(f, "DURABLE_REQUEST term={term} from={from} id={id}")

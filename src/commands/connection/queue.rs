@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::{
-    LARGE_TRANSACTION_CALLS_MAX, Limits, TRANSACTION_BYTES_DEFAULT, TRANSACTION_CALLS_MAX,
-};
+use kvorum_protocol::limits::{LARGE_TRANSACTION_CALLS_MAX, Limits, TRANSACTION_BYTES_DEFAULT};
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
 use kvorum_protocol::shards::hash_slot;
@@ -34,40 +32,29 @@ pub struct TransactionLimits {
     pub bytes_max: usize,
     /// The size for which the node has memory now.
     pub memory_bytes: usize,
-    /// Whether the limits from before cluster version 9 apply too.
-    pub has_old_members: bool,
 }
 
 impl Default for TransactionLimits {
     fn default() -> TransactionLimits {
         let bytes_max = TRANSACTION_BYTES_DEFAULT;
-        TransactionLimits { bytes_max, memory_bytes: bytes_max, has_old_members: false }
+        TransactionLimits { bytes_max, memory_bytes: bytes_max }
     }
 }
 
 impl TransactionLimits {
     /// Checks the size and the number of commands that a transaction would have.
-    fn check(
-        self,
-        bytes: usize,
-        calls: usize,
-        limits: &Limits,
-    ) -> Result<(), CommandError<'static>> {
-        const UPGRADE: &str = "split it, or upgrade all members to cluster version 9";
+    fn check(self, bytes: usize, calls: usize) -> Result<(), CommandError<'static>> {
         const MEMORY: &str = "the memory that open transactions share is used up; split it, retry \
                               when others have ended, or raise a memory limit that applies: \
                               --memory-per-user-max, --memory-per-address-max, or the container's \
                               beyond --memory-max";
         let fits = bytes <= self.bytes_max.min(self.memory_bytes);
-        if fits && calls <= LARGE_TRANSACTION_CALLS_MAX && !self.has_old_members {
+        if fits && calls <= LARGE_TRANSACTION_CALLS_MAX {
             return Ok(());
         }
-        let old = |limit| if self.has_old_members { limit } else { usize::MAX };
         let limits = [
             (bytes, self.bytes_max, "bytes", "split it, or raise --transaction-bytes-max"),
             (calls, LARGE_TRANSACTION_CALLS_MAX, "commands", "split it"),
-            (bytes, old(limits.request_bytes_max()), "bytes", UPGRADE),
-            (calls, old(TRANSACTION_CALLS_MAX), "commands", UPGRADE),
             (bytes, self.memory_bytes, "bytes", MEMORY),
         ];
         match limits.into_iter().find(|(amount, limit, ..)| amount > limit) {
@@ -290,7 +277,7 @@ impl Queue {
             return Err(CommandError::TransactionTooLarge { limit, unit, remedy: "split it" });
         }
         let total = transaction.bytes() + commands.local_bytes + bytes;
-        self.limits.check(total, transaction.calls() + 1, limits)?;
+        self.limits.check(total, transaction.calls() + 1)?;
         if bytes > limits.key_bytes_max.min(limits.value_bytes_max) {
             let mut call = Vec::new();
             Call::encode(commands.database, args.from(0), &mut call);

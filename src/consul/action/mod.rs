@@ -72,8 +72,6 @@ pub struct Context<'a> {
     pub settings: &'a Settings,
     /// The member's state.
     pub state: &'a State,
-    /// Whether writes get the rules of cluster version 10.
-    pub is_extended: bool,
     /// All members.
     pub members: &'a MemberList,
     /// The leader, if it is known.
@@ -94,12 +92,6 @@ impl<'a> Context<'a> {
     pub(crate) fn keys(&self) -> Checked<Keys<'a>> {
         let db_index = self.state.metadata.db_index(self.settings.database);
         Keys::new(&self.state.store, db_index).map_err(Response::of_error)
-    }
-
-    /// Refuses an option that older members would ignore.
-    pub(crate) fn require_extended(&self, option: &str) -> Checked<()> {
-        let cause = || format!("{option} needs cluster version 10; upgrade all nodes");
-        if self.is_extended { Ok(()) } else { Err(Response::invalid(cause())) }
     }
 
     /// Returns the [parts](listable_parts) of the prefix in the argument.

@@ -150,9 +150,6 @@ fn probe(context: &Context<'_>, it: Field<'_>) -> Checked<Option<Probe>> {
         failures_before_critical: it.short("FailuresBeforeCritical")?,
         ignores_redirects: it.flag("DisableRedirects")?,
     };
-    if is_grpc {
-        context.require_extended("GRPC")?;
-    }
     require(probe.method.parse::<Method>().is_ok(), "Invalid check: Method is not an HTTP method")?;
     let target = Target::of(&probe).ok_or_else(|| {
         Response::invalid("Invalid check: HTTP must be a URL, and TCP and GRPC must be HOST:PORT")

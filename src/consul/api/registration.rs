@@ -196,7 +196,6 @@ pub fn maintain(context: &Context<'_>) -> Checked<Action> {
 
 /// Names the client's node, which in Consul is a setting of its agent.
 pub fn name_node(context: &Context<'_>) -> Checked<Action> {
-    context.require_extended("NodeName")?;
     let id = Field::root(&fields::parse(&context.request.body)?).text("NodeName")?;
     require(!id.is_empty(), r#"Missing NodeName: send {"NodeName": "NAME"}"#)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kvorum_commands::remove_expired_import;
-use kvorum_protocol::cluster_version::RELEASE_0_1_6;
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
@@ -84,7 +83,7 @@ impl Expiry {
         let has_many = || store.expiry().due_items(store.time()).nth(REWIND_REMOVED_MAX).is_some();
         if !is_holding(store, store.time()) && has_many()
             || replicated.raft.is_transferring()
-            || replicated.need_version(|| RELEASE_0_1_6).is_err()
+            || !replicated.versions().rewinds_log_time()
         {
             return;
         }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
 
@@ -68,7 +67,7 @@ impl LeaseClock {
         let is_blocked = !can_log_renewal(replicated);
         let paused_until = if is_blocked { replicated.raft.log().end().time } else { time };
         if paused_until.0.saturating_sub(since.0) > PAUSE_MS {
-            push_pause(replicated, since)?;
+            replicated.push_expiry(Some(Removed::pause(since)))?;
             self.served_until = Some(time);
             return None;
         }
@@ -88,7 +87,6 @@ impl LeaseClock {
         }
         let wait_ms = end.time.0.saturating_sub(self.idle_since.0) / MARK_IDLE_PART;
         if time.0.saturating_sub(end.time.0) >= wait_ms.max(MARK_MS_MIN)
-            && replicated.state.metadata.rules().pauses_leases
             && replicated.raft.log().open_bytes() == 0
             && replicated.raft.log().applied() == end.index
             && let Some(index) = replicated.push_expiry(None)
@@ -111,11 +109,4 @@ fn can_log_renewal(replicated: &ReplicatedState) -> bool {
     log.capacity().holds(log.open_bytes() + RENEWAL_BYTES)
         && !replicated.awaits_disk()
         && !full_log::refuses(replicated, &Command::new(Op::Noop))
-}
-
-fn push_pause(replicated: &mut ReplicatedState, since: LogTimeMs) -> Option<LogIndex> {
-    if !Rules::of(replicated.versions().proposed()).pauses_leases {
-        return replicated.push_own(&Command::new(Op::Noop));
-    }
-    replicated.push_expiry(Some(Removed::pause(since)))
 }

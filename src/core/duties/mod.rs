@@ -8,7 +8,8 @@
 //! - `key_indexes` drops the indexes of key names that are unused or do not fit, on every node.
 //! - `hash_check` compares the states of the members, and proposes nothing.
 //!
-//! The duties of a sharded store are in [`shards`](crate::shards).
+//! The duties of a sharded store are in [`shards`](crate::shards), and the one that raises the
+//! cluster version is in `replicated/versions.rs`.
 
 pub(crate) mod compaction;
 pub(crate) mod documents;

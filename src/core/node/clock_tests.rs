@@ -252,24 +252,6 @@ fn log_time_waits_for_clocks_that_were_all_set_back() {
     world.assert_never_back();
 }
 
-/// Before any handshake the old rule applies: the others may run a release without clocks.
-#[test]
-fn without_clocks_of_others_log_time_follows_the_leaders() {
-    let mut world = World::new(&[DAY_MS, 0, 0]);
-    for node in &mut world.nodes {
-        [1, 2, 3]
-            .into_iter()
-            .for_each(|id| node.cluster().set_version_of(NodeId(id), cluster_version::OLDEST));
-    }
-    world.elect(0);
-    let (_, off) = world.write();
-    assert_eq!(off, DAY_MS);
-    world.offsets_ms[0] = 0;
-    let (before, _) = world.write();
-    world.pass(100);
-    assert_eq!(world.write().0, before);
-}
-
 #[test]
 fn only_clocks_that_count_are_reported() {
     for (voters, is_reported) in [(1, true), (2, true), (3, false)] {

@@ -87,12 +87,7 @@ impl Node {
     fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
         self.replicated.seal_open(now);
         let limit = crate::replicated::limits::admission::batch_limit(&self.replicated);
-        let index = self.replicated.raft.append_members(
-            now,
-            self.replicated.cluster_version(),
-            limit,
-            list,
-        );
+        let index = self.replicated.raft.append_members(now, limit, list);
         self.follow_raft();
         index
     }

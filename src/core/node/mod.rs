@@ -155,6 +155,7 @@ impl Node {
         inject_bug!(self.replicated, TimeoutMeansRefused, refusal = Refusal::Busy);
         self.requests.time_out(&self.replicated, refusal);
         // The leader's duties follow the timers, which may have changed the role.
+        self.replicated.raise_version();
         self.replicated.update_read_time(now);
         inject_bug!(self.replicated, OwnClockEndsKeys, self.replicated.expire_keys_by(now.wall_ms));
         if Tier::is_enabled(self.store()) {
@@ -187,9 +188,8 @@ impl Node {
     /// [`poll`](Node::poll) must follow before any request.
     pub fn decide(&mut self) {
         if self.config().fsync.may_confirm() {
-            let (rules, demands_sync) =
-                (self.state().metadata.rules(), self.store().demands_sync());
-            self.replicated.raft.sync_state_mut().set_rules(rules, demands_sync);
+            let demands_sync = self.store().demands_sync();
+            self.replicated.raft.sync_state_mut().set_demanded(demands_sync);
             self.requests.request_syncs(&mut self.replicated);
         }
         self.replicated.raft.decide();
@@ -213,7 +213,6 @@ impl Node {
         if !more && self.requests.has_due_writes(&self.replicated) {
             self.requests.append_queued_writes(&mut self.replicated, &mut self.shards);
         }
-        self.requests.forwards.answer_forwards(&self.replicated, out);
         // A removed leader steps down only now, when it has answered its committed writes.
         self.replicated.raft.leave_as_nonvoter();
         self.follow_raft();

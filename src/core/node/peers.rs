@@ -6,9 +6,7 @@ use kvorum_protocol::peer::{Append, Message};
 use kvorum_state::State;
 
 use crate::duties::documents::DocumentDeleter;
-use crate::legacy::forwards::{NOBODY, on_publish_request};
 use crate::node::Node;
-use crate::options::Options;
 use crate::raft::{ANNOUNCEMENT_ID, Raft, Transition, Violation};
 use crate::snapshot::SnapshotHead;
 use crate::time::Now;
@@ -91,28 +89,6 @@ impl Node {
             }
             Message::KeysRead { hashes, .. } => {
                 self.replicated.state.store.eviction().note_reported_reads(&hashes)
-            }
-            Message::PublishReply { id, index, .. } => {
-                self.requests.forwards.on_publish_reply(&mut self.requests.replies, id, index)
-            }
-            Message::PublishRequest { id, call, .. } => {
-                on_publish_request(
-                    &mut self.replicated,
-                    from,
-                    id,
-                    &call,
-                    |replicated, command| {
-                        let (shards, options) = (&mut self.shards, Options::default());
-                        self.requests.write_as(
-                            replicated,
-                            shards,
-                            now,
-                            NOBODY,
-                            (command, None),
-                            &options,
-                        )
-                    },
-                )?;
             }
             Message::Forward(forward) => {
                 self.requests.on_forward(&mut self.replicated, now, from, forward)

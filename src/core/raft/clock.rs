@@ -15,15 +15,12 @@
 //!
 //! Only the leader receives the clocks of a majority. It sends its log time to the other members
 //! with its heartbeats and with each read index, and they extrapolate it for reads and dry runs.
-//!
-//! Voters of older releases do not send their clocks. As long as they may be a majority, log time
-//! follows the leader's clock, and stands still while that clock is behind it.
 
 use std::fmt;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::{Control, LeaderTime, Message};
 use kvorum_protocol::{LogTimeMs, NodeId, Term};
@@ -237,27 +234,12 @@ impl Clocks {
 
 impl Local {
     /// Returns the log time for the batch being sealed, and records it as assigned.
-    pub(super) fn take_log_time(&mut self, now: &Now, cluster_version: u16) -> LogTimeMs {
+    pub(super) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
         let promised = std::mem::take(&mut self.clocks.promised);
         let corrected = self.clocks.corrected.take();
-        let time = corrected.unwrap_or_else(|| self.log_time(now, cluster_version).max(promised));
+        let time = corrected.unwrap_or_else(|| self.log_time(now).max(promised));
         self.clocks.assign(time, now.monotonic);
         time
-    }
-
-    /// Whether the voters exchange clocks. After a restart, the entry that raised the cluster
-    /// version may not be applied yet; the versions that the voters support then decide.
-    fn has_shared_time(&self, cluster_version: u16) -> bool {
-        inject_bug!(self, LeadersClockDecides, return false);
-        let voters = self.election.voters();
-        let knows = |voter: &&NodeId| **voter == self.config.id || self.wants_clocks(**voter);
-        Rules::of(cluster_version).exchanges_clocks
-            || voters.len() > OWN_CLOCK_VOTERS_MAX
-                && voters.iter().filter(knows).count() >= majority(voters.len())
-    }
-
-    fn wants_clocks(&self, member: NodeId) -> bool {
-        self.versions.get(&member).is_some_and(|known| Rules::of(*known).exchanges_clocks)
     }
 
     /// Checks whether the wall clocks have jumped.
@@ -289,7 +271,7 @@ impl Local {
     fn send_log_time(&mut self, to: NodeId) {
         let is_accepted = self.versions.get(&to).is_some_and(|it| Rules::of(*it).shares_log_time);
         if is_accepted && self.election.leader() == Some(self.config.id) {
-            let time = self.log_time(&self.last_now(), NEWEST);
+            let time = self.log_time(&self.last_now());
             let frame = Control::Time(LeaderTime { term: self.election.term(), time });
             self.outbox.ready.controls.push((to, frame));
         }
@@ -316,9 +298,9 @@ impl Local {
         is_current.then(|| LogTimeMs(reading.carried_to(now)))
     }
 
-    /// Sends this node's clock to a member whose version supports it.
+    /// Sends this node's clock to a member.
     pub(super) fn send_clock_now(&mut self, to: NodeId) {
-        let Some(own) = self.clocks.own.filter(|_| self.wants_clocks(to)) else { return };
+        let Some(own) = self.clocks.own else { return };
         let (term, wall_ms) = (self.election.term(), own.carried_to(self.now));
         self.send(to, Message::Clock { term, wall_ms });
     }
@@ -333,11 +315,9 @@ impl Local {
 
     /// The log time that the next batch would get if this node sealed it now.
     #[must_use]
-    pub(super) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
+    pub(super) fn log_time(&self, now: &Now) -> LogTimeMs {
         let last = self.log.end().time;
-        if !self.has_shared_time(cluster_version) {
-            return last.max(LogTimeMs(now.wall_ms));
-        }
+        inject_bug!(self, LeadersClockDecides, return last.max(LogTimeMs(now.wall_ms)));
         let voters = self.election.voters();
         let count = majority(voters.len());
         inject_bug!(self, FastestClockDecides, count = 1);
@@ -352,10 +332,10 @@ impl Raft {
     }
 
     /// Returns the log time that a batch would get if the leader sealed it now.
-    pub(crate) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
+    pub(crate) fn log_time(&self, now: &Now) -> LogTimeMs {
         match self.local.time_of_leader(now.monotonic).filter(|_| !self.is_leader()) {
             Some(time) => time.max(self.local.log.end().time),
-            None => self.local.log_time(now, cluster_version),
+            None => self.local.log_time(now),
         }
     }
 

@@ -227,7 +227,7 @@ impl Following {
         let matched = self.matched;
         let durable = local.log.synced().min(matched);
         inject_bug!(local, AcksBeforeDurable, durable = matched);
-        let confirmed = self.progress(local, leader);
+        let confirmed = self.progress(local);
         if !self.owes_ack && durable == self.acked_durable && confirmed == self.confirmed {
             return;
         }

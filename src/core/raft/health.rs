@@ -117,7 +117,7 @@ impl Health {
         self.conditions
     }
 
-    /// Returns the conditions that a peer has reported. A release before 0.1.4 reports none.
+    /// Returns the conditions that a peer has reported.
     pub(crate) fn conditions_of(&self, member: NodeId) -> Conditions {
         self.reports.get(&member).copied().unwrap_or_default()
     }

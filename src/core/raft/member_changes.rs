@@ -201,14 +201,13 @@ impl Raft {
     pub(crate) fn append_members(
         &mut self,
         now: &Now,
-        cluster_version: u16,
         limit: MemoryLimit,
         list: MemberList,
     ) -> LogIndex {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let index = self.local.log.push(&Command::new(Op::Membership(&bytes)));
-        self.seal(now, cluster_version, limit);
+        self.seal(now, limit);
         self.sync_state_mut().require_sync();
         self.local.membership.append(index, list);
         self.local.follow_members();

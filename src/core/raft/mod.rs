@@ -267,10 +267,10 @@ impl Raft {
         self.following.commit_announced(&mut self.local);
     }
 
-    /// Seals the open batch, which must have entries. Its header gets the log time, whose rules
-    /// depend on `cluster_version`, and the application's `limit`.
-    pub(crate) fn seal(&mut self, now: &Now, cluster_version: u16, limit: MemoryLimit) {
-        let time = self.local.take_log_time(now, cluster_version);
+    /// Seals the open batch, which must have entries. Its header gets the log time and the
+    /// application's `limit`.
+    pub(crate) fn seal(&mut self, now: &Now, limit: MemoryLimit) {
+        let time = self.local.take_log_time(now);
         self.local.log.set_memory_limit(limit);
         if let Some(staged) = self.local.log.seal(self.local.election.term(), time) {
             self.local.keep_record(staged);

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::peer::{Control, Lease};
 
 use crate::raft::Raft;
@@ -130,10 +129,7 @@ impl ReadLease<'_> {
     ///
     /// The caller must have read `now` after those reads and that request had arrived. The time of
     /// the turn is too early: the thread may have been stopped before it read the sockets.
-    ///
-    /// `rules` are those of the cluster version in effect. Below the version that has the lease, a
-    /// member could be downgraded and forget its promise.
-    pub fn check(self, now: &Now, rules: Rules) {
+    pub fn check(self, now: &Now) {
         let ReadLease { raft, duration } = self;
         if let Some(leading) = &mut raft.leading {
             leading.lease.checks += 1;
@@ -141,7 +137,7 @@ impl ReadLease<'_> {
                 leading.lease.held_at_check = leading.lease.checks;
             }
             let is_due = std::mem::take(&mut leading.lease.is_due);
-            if is_due && !leading.lease.is_ended && rules.grants_read_leases {
+            if is_due && !leading.lease.is_ended {
                 leading.request_promises(&mut raft.local, now, duration);
             }
         } else if let Some(request) = raft.following.lease_request.take()

@@ -1,8 +1,7 @@
 //! Elections and replication among three members, without a state machine.
 
-use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::peer::Control;
-use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
+use kvorum_protocol::{Command, Member, Op, Role};
 
 use super::*;
 use crate::conditions::Condition;
@@ -99,7 +98,7 @@ impl Cluster {
             }
         }
         if raft.log().open_entries() > 0 {
-            raft.seal(&now, cluster_version::NEWEST, MemoryLimit::default());
+            raft.seal(&now, MemoryLimit::default());
         }
         if raft.is_leader() {
             raft.continue_transfer();
@@ -234,7 +233,7 @@ fn a_long_command_is_not_taken_for_a_stalled_disk() {
             }
         }
         cluster.propose(leader);
-        cluster.member(leader).seal(&now, cluster_version::NEWEST, MemoryLimit::default());
+        cluster.member(leader).seal(&now, MemoryLimit::default());
         IDS.repeat(5).into_iter().for_each(|id| cluster.turn(id));
         assert_eq!(cluster.leader(), leader);
 
@@ -378,13 +377,6 @@ fn long_commands_do_not_hide_that_a_member_is_behind() {
     assert!(cluster.member(follower).health().conditions().has(Condition::Behind));
 }
 
-fn connect_all(cluster: &mut Cluster) {
-    for (id, other) in IDS.into_iter().flat_map(|id| IDS.map(|other| (id, other))) {
-        cluster.member(id).sync_state_mut().set_rules(Rules::of(NEWEST), false);
-        cluster.member(id).set_version_of(other, NEWEST);
-    }
-}
-
 #[test]
 fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_election() {
     let (term, index) = (Term(1), LogIndex(1 << 22));
@@ -398,7 +390,6 @@ fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_electio
             start_with(id, SyncSetting::default(), Stored { log, term, flag, ..Stored::default() })
         };
         let mut cluster = Cluster { isolated: Some(IDS[2]), ..Cluster::new(start) };
-        connect_all(&mut cluster);
         cluster.run();
         assert_eq!(cluster.followers(), IDS, "the missing voter may have the lost entries");
         assert_eq!(cluster.member(IDS[0]).sync_state().awaited_voters(), [IDS[2]]);
@@ -414,7 +405,6 @@ fn after_a_power_failure_a_repaired_voter_takes_part_only_in_a_unanimous_electio
 #[test]
 fn the_interval_starts_at_the_first_unsynced_entry_and_the_flag_outlasts_the_sync() {
     let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
-    connect_all(&mut cluster);
     cluster.run();
     let leader = cluster.leader();
     let log = cluster.member(leader).log_mut();
@@ -444,7 +434,6 @@ fn a_learner_gets_no_entry_before_the_leader_has_synced_the_first_one_of_its_ter
     let stored = || Stored { lists: lists(Some(learner)), ..Stored::default() };
     let start = |id| start_with(id, RELAXED, stored());
     let mut cluster = Cluster { unsynced: voters.into(), ..Cluster::new(start) };
-    connect_all(&mut cluster);
     cluster.run();
     let ends = IDS.map(|id| cluster.member(id).log().end().index.0);
     assert_eq!(ends, [1, 1, 0]);
@@ -457,7 +446,6 @@ fn a_learner_gets_no_entry_before_the_leader_has_synced_the_first_one_of_its_ter
 #[test]
 fn a_leader_whose_syncs_stall_hands_over_although_it_still_writes() {
     let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
-    connect_all(&mut cluster);
     cluster.run();
     let leader = cluster.leader();
     cluster.unsynced = vec![leader];
@@ -492,7 +480,6 @@ fn a_majority_of_repaired_voters_elects_no_leader_without_their_entries() {
         let log = LogStart { former_end, ..LogStart::default() };
         start_with(id, SyncSetting::default(), Stored { log, term, flag, ..Stored::default() })
     });
-    connect_all(&mut cluster);
     cluster.run();
     assert_eq!(cluster.followers(), IDS);
     assert_eq!(IDS.map(|id| cluster.member(id).term()), [term; 3]);
@@ -505,7 +492,6 @@ fn a_stalled_leader_stays_only_while_its_successor_would_need_its_vote() {
         levels.into_iter().flat_map(|it| [(RELAXED, it), (SyncSetting::default(), it)])
     {
         let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
-        connect_all(&mut cluster);
         cluster.run();
         let (leader, uncertain) = (cluster.leader(), cluster.followers()[0]);
         cluster.unsynced = vec![leader];
@@ -532,7 +518,6 @@ fn a_stalled_leader_stays_only_while_its_successor_would_need_its_vote() {
 fn a_unanimous_winner_warns_of_a_loss_unless_it_has_led_the_last_term() {
     for has_led in [false, true] {
         let mut cluster = Cluster::new(|id| start_with(id, RELAXED, Stored::default()));
-        connect_all(&mut cluster);
         cluster.run();
         let (leader, followers) = (cluster.leader(), cluster.followers());
         // The leader gets the best log, and steps down.
@@ -562,7 +547,6 @@ fn the_safer_setting_of_a_voter_outlasts_a_new_connection() {
     let start = |id| start_with(id, setting(id), Stored::default());
     let mut cluster = Cluster { isolated: Some(IDS[2]), ..Cluster::new(start) };
     cluster.member(IDS[0]).local.config.bootstraps_with_majority = true;
-    connect_all(&mut cluster);
     for (isolated, level) in
         [(Some(IDS[2]), Level::Relaxed), (None, Level::Always), (Some(IDS[2]), Level::Always)]
     {
@@ -580,7 +564,6 @@ fn voters_that_have_not_synced_the_gap_elect_no_leader_without_it() {
     let flag = DirtyFlag { level: Level::Replicated, is_certain: false };
     let start = |id| start_with(id, RELAXED, Stored { flag, ..Stored::default() });
     let mut cluster = Cluster { unsynced: IDS.into(), ..Cluster::new(start) };
-    connect_all(&mut cluster);
     cluster.run();
     let (leader, followers) = (cluster.leader(), cluster.followers());
     cluster.unsynced.clone_from(&followers);

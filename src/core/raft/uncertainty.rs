@@ -133,11 +133,7 @@ impl Local {
         let (uncertainty, none) = (self.uncertainty.level(), LogIndex(0));
         let notice = Notice::Progress { setting, uncertainty, written: none, wanted: none, start };
         for voter in self.election.voters().to_vec() {
-            if start != 0
-                && term > Term(0)
-                && voter != self.config.id
-                && self.accepts_notices(voter)
-            {
+            if start != 0 && term > Term(0) && voter != self.config.id {
                 self.notify(voter, Durability { term, level: Level::Always, notice });
             }
         }

@@ -5,8 +5,8 @@
 //! restore leader completeness, unless all members that confirmed an entry lose it:
 //!
 //! 1. **A member confirms only under its [dirty flag](super::dirty_flag).** An ACK always counts
-//!    synced entries. A DURABILITY frame adds the confirmed ones, so a lost frame, a member with
-//!    `always` and an older release all leave the commit to the usual rule.
+//!    synced entries. A DURABILITY frame adds the confirmed ones, so a lost frame and a member
+//!    with `always` leave the commit to the usual rule.
 //! 2. **Nothing is committed unsynced before a majority has synced the *barrier*.** That is the
 //!    latest of these entries:
 //!    - The first entry of the term. Otherwise a power failure could undo it and a follower's
@@ -27,7 +27,6 @@
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::peer::{Durability, Level, Notice};
 use kvorum_protocol::{LogIndex, Lsn, NodeId};
 
@@ -86,8 +85,6 @@ pub(super) struct Syncs {
     pub requested: Lsn,
     /// When the interval of the later records ends.
     due_at: Option<Instant>,
-    /// Whether the cluster version allows unsynced commits.
-    is_allowed: bool,
     /// Whether the applied state demands a sync of all entries.
     is_demanded: bool,
 }
@@ -148,11 +145,6 @@ impl Local {
     /// Whether the state demands a sync of all entries, or may once the barrier is applied.
     fn syncs_everything(&self) -> bool {
         self.syncs.is_demanded || self.log.applied() < self.policy.barrier
-    }
-
-    /// Whether a member can decode DURABILITY frames.
-    pub(super) fn accepts_notices(&self, member: NodeId) -> bool {
-        self.versions.get(&member).is_some_and(|it| Rules::of(*it).commits_unsynced)
     }
 
     /// Sends a frame as soon as the current term and vote are durable.
@@ -241,9 +233,7 @@ impl Leading {
         let level = voters().filter_map(|it| it.setting).fold(local.config.fsync.level, Ord::min);
         // Without all voters, the flags would cost availability, and gain nothing.
         let has_all = || voters().next().is_some() && voters().all(|it| local.is_recent(it));
-        let is_possible = local.syncs.is_allowed
-            && local.election.is_voter()
-            && (level != Level::Replicated || has_all());
+        let is_possible = local.election.is_voter() && (level != Level::Replicated || has_all());
         if is_possible { level } else { Level::Always }
     }
 
@@ -254,8 +244,7 @@ impl Leading {
         let wanted = if level == Level::Relaxed { wanted } else { LogIndex(0) };
         for member in &mut self.members {
             let (start, target) = member.recovery.unwrap_or_default();
-            let is_needed = (start != 0 || member.setting > Some(Level::Always))
-                && local.accepts_notices(member.id);
+            let is_needed = start != 0 || member.setting > Some(Level::Always);
             let notice = Notice::Policy { wanted, start, target };
             let frame = Durability { term: local.election.term(), level, notice };
             if is_needed && (member.sent_policy.replace(frame) != Some(frame) || repeats) {
@@ -282,9 +271,9 @@ impl Leading {
 
 impl Following {
     /// Returns the confirmation that follows an ACK, unless the ACK suffices.
-    pub(super) fn progress(&self, local: &Local, leader: NodeId) -> Option<Durability> {
+    pub(super) fn progress(&self, local: &Local) -> Option<Durability> {
         let (setting, start) = (local.config.fsync.level, local.uncertainty.start());
-        if setting == Level::Always && start == 0 || !local.accepts_notices(leader) {
+        if setting == Level::Always && start == 0 {
             return None;
         }
         let level = local.own_level();
@@ -396,13 +385,10 @@ impl SyncState<&mut Raft> {
         }
     }
 
-    /// Sets the rules of the cluster version in effect, and whether the applied state demands a
-    /// sync of all entries.
+    /// Sets whether the applied state demands a sync of all entries.
     #[inline]
-    pub(crate) fn set_rules(&mut self, rules: Rules, demands_sync: bool) {
-        let syncs = &mut self.0.local.syncs;
-        syncs.is_allowed = rules.commits_unsynced;
-        syncs.is_demanded = demands_sync;
+    pub(crate) fn set_demanded(&mut self, demands_sync: bool) {
+        self.0.local.syncs.is_demanded = demands_sync;
     }
 
     /// On a leader, makes the last sealed entry the barrier.

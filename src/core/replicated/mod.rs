@@ -13,7 +13,6 @@ mod versions;
 use kvorum_commands::ClientPause;
 use kvorum_commands::{ListedPage, listed_page, lists_keys, needs_sync};
 use kvorum_etcd::View;
-use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::resp::Args;
@@ -143,7 +142,7 @@ impl ReplicatedState {
             return;
         }
         let limit = batch_limit(self);
-        self.raft.seal(now, self.cluster_version(), limit);
+        self.raft.seal(now, limit);
         if std::mem::take(&mut self.open_needs_sync) {
             self.raft.sync_state_mut().require_sync();
         }
@@ -151,8 +150,7 @@ impl ReplicatedState {
 
     /// On a leader, sends the other members their entries.
     pub(crate) fn replicate(&mut self) {
-        let is_allowed = self.state.metadata.rules().commits_on_followers;
-        self.raft.replicate(is_allowed && self.announces_from <= self.raft.now());
+        self.raft.replicate(self.announces_from <= self.raft.now());
     }
 
     /// Whether this leader has applied every entry whose reply a client of any member can have.
@@ -189,7 +187,7 @@ impl ReplicatedState {
     /// The log time that the next batch would get if the leader sealed it now.
     #[must_use]
     pub fn log_time_now(&self, now: &Now) -> LogTimeMs {
-        self.raft.log_time(now, self.cluster_version())
+        self.raft.log_time(now)
     }
 
     /// Updates the time that reads observe.
@@ -272,26 +270,17 @@ impl ReplicatedState {
         self.state.store.databases.fingerprint(USERS)
     }
 
-    /// Whether this node may hold requests until it has a leader. A new member is not in its own
-    /// list until it has received the entry that adds it.
+    /// Whether this node may forward writes, and hold requests until it has a leader. A new member
+    /// is not in its own list until it has received the entry that adds it.
     #[inline]
-    pub(crate) fn may_hold_requests(&self) -> bool {
+    #[must_use]
+    pub fn forwards_writes(&self) -> bool {
         let raft = &self.raft;
         !raft.election().is_retired()
             && match raft.membership().list().get(self.config.id) {
                 Some(_) => !raft.membership().is_alone(),
                 None => raft.leader().is_some() && !raft.has_caught_up(),
             }
-    }
-
-    /// Whether this node forwards writes while it is not the leader. It does unless a member is
-    /// known to run a release without forwarding.
-    #[inline]
-    #[must_use]
-    pub fn forwards_writes(&self) -> bool {
-        self.may_hold_requests()
-            && (self.state.metadata.rules().forwards_writes
-                || self.versions().oldest_members(FORWARDING).all(|(_, known)| known.is_none()))
     }
 
     /// Whether the ordered key index that a read needs is ready. If not, starts building it.

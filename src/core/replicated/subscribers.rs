@@ -48,7 +48,7 @@ impl ReplicatedState {
         if is_stored && (self.is_ready() || current.is_empty()) {
             // An entry of an earlier leader may still replace the record.
             self.subscribers.is_stale = !self.is_ready();
-        } else if self.state.metadata.rules().records_subscribers {
+        } else {
             let mut scratch = Vec::new();
             let record = Command::new(Op::Call(Record::Subscribers.call(current, &mut scratch)));
             if self.push_own(&record).is_some() {

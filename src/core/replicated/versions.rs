@@ -1,16 +1,17 @@
-//! The cluster version. The leader raises it when a command needs a newer one and all members
-//! support that. A member that holds the version reports the held one, so a leader of any release
-//! treats it like a member of an older release.
+//! The cluster version. A leader raises it to the highest one that all members accept, and at
+//! least to [`ACCEPTED_MIN`]. A member that holds the version reports the held one, so a leader of
+//! any release treats it like a member of an older release.
+//!
+//! A leader of release 0.1.5 can keep the version below that minimum. It raises the version for the
+//! first forwarded write, so a follower need not ask for the older rules either.
 
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{ACCEPTED_MIN, NEWEST, OLDEST, RELEASE_0_1_6, Rules};
 use kvorum_protocol::command::{Reason, Removal, Removed};
-use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
-use kvorum_state::settings;
+use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
+use kvorum_state::settings::FOUNDING_ENTRY;
 
-use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 
 /// The cluster versions that the applied state does not show yet.
@@ -32,28 +33,11 @@ impl VersionState {
 pub struct Versions<'a>(&'a ReplicatedState);
 
 impl Versions<'_> {
-    /// Returns the cluster version under which a command runs that this node admits now; `None` if
-    /// a new leader has yet to apply entries that may raise it.
-    #[must_use]
-    pub fn for_writes(self) -> Option<u16> {
-        let in_force = self.0.state.metadata.version;
-        if !self.0.raft.is_leader() && self.0.forwards_writes() {
-            return Some(in_force.max(cluster_version::FORWARDING));
-        }
-        if !self.0.raft.is_leader() || in_force == cluster_version::NEWEST {
-            return Some(in_force);
-        }
-        self.0.is_ready().then(|| self.proposed().max(self.common()))
-    }
-
-    /// Returns the highest version that all members are known to support.
+    /// Returns the highest version that all members are known to accept, or else the minimum.
     fn common(self) -> u16 {
-        inject_bug!(self.0, RaisesPastMember, return cluster_version::NEWEST);
-        let older = self.oldest_members(cluster_version::NEWEST);
-        older
-            .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
-            .min()
-            .unwrap_or(cluster_version::NEWEST)
+        inject_bug!(self.0, RaisesPastMember, return NEWEST);
+        let accepted = self.of_members().map(|(_, known)| known.unwrap_or(ACCEPTED_MIN));
+        accepted.fold(NEWEST, u16::min).max(ACCEPTED_MIN)
     }
 
     /// Returns the cluster version that a release must support to read this node's data.
@@ -93,13 +77,20 @@ impl Versions<'_> {
     /// Returns the cluster version under which the next entry of this leader is applied, as far as
     /// the applied entries and its own proposal determine it.
     #[inline]
-    pub(crate) fn proposed(self) -> u16 {
+    fn proposed(self) -> u16 {
         self.0.state.metadata.version.max(self.0.version_state.raised)
     }
 
+    /// Returns the cluster version that a command needs, if this leader has not reached it.
+    /// Finding that takes a lookup, so `needed` is called only below the newest version.
+    #[inline(always)]
+    pub(crate) fn missing(self, needed: impl FnOnce() -> u16) -> Option<u16> {
+        let proposed = self.proposed();
+        (proposed < NEWEST).then(needed).filter(|needed| *needed > proposed)
+    }
+
     /// Whether a cluster version is in force, or all members are known to support it.
-    #[must_use]
-    pub fn supports(self, version: u16) -> bool {
+    pub(crate) fn supports(self, version: u16) -> bool {
         self.0.state.metadata.version >= version || self.oldest_members(version).next().is_none()
     }
 
@@ -108,25 +99,61 @@ impl Versions<'_> {
     #[inline]
     pub(crate) fn is_known_to_lack(self, version: impl FnOnce() -> u16) -> bool {
         let in_force = self.0.state.metadata.version;
-        in_force < cluster_version::NEWEST && {
+        in_force < NEWEST && {
             let version = version();
             in_force < version && self.oldest_members(version).any(|(_, known)| known.is_some())
         }
-    }
-
-    /// Returns the step limit of the next script that writes, which raises the cluster version if
-    /// it can.
-    #[must_use]
-    pub fn script_steps_max(self) -> i64 {
-        let version =
-            if self.supports(HARDENED) { HARDENED } else { self.0.state.metadata.version };
-        kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.0.state.store))
     }
 
     /// Returns the voters and learners that are not known to accept `version`, in ID order.
     /// Each comes with its highest version, or `None` if there has been no handshake with it.
     pub fn oldest_members(self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
         self.of_members().filter(move |(_, known)| known.is_none_or(|known| known < version))
+    }
+}
+
+// The upgrade from release 0.1.5: code outside the state machine that depends on version 12.
+impl Versions<'_> {
+    /// Whether this leader may append an entry that sets log time back.
+    pub(crate) fn rewinds_log_time(self) -> bool {
+        Rules::of(self.proposed()).rewinds_log_time
+    }
+
+    /// Whether a write that this node admits now may name its user for a listing. The entries that
+    /// a new leader has yet to apply may raise the version, so it leaves the check to admission.
+    #[must_use]
+    pub fn hides_names(self) -> bool {
+        match self.0.raft.is_leader() {
+            true => !self.0.is_ready() || Rules::of(self.proposed()).hides_names,
+            false => self.0.state.metadata.rules().hides_names,
+        }
+    }
+
+    /// Whether the `default` user can store the password of `--password-file`.
+    #[must_use]
+    pub fn stores_password_file(self) -> bool {
+        self.0.state.metadata.rules().stores_password_file
+    }
+
+    /// Whether `CONFIG SET` of a limit can be an entry, now or once the leader has raised the
+    /// version.
+    #[must_use]
+    pub fn replicates_limits(self) -> bool {
+        self.supports(RELEASE_0_1_6)
+    }
+
+    /// Whether the store exists, but cannot record the database of Consul's keys.
+    #[must_use]
+    pub fn predates_consul_database(self) -> bool {
+        !self.0.state.metadata.rules().reserves_consul_database
+            && self.0.applied() >= FOUNDING_ENTRY
+    }
+
+    /// Whether this node's data may have clients from before protected mode.
+    #[must_use]
+    pub fn predates_protected_mode(self) -> bool {
+        let is_new = self.stored() == OLDEST && self.0.is_blank();
+        !is_new && !Rules::of(self.stored()).is_closed_by_default
     }
 }
 
@@ -138,68 +165,39 @@ impl ReplicatedState {
         Versions(self)
     }
 
-    /// Ensures that the cluster runs at least `version`, and fails while a member may not support
-    /// it. Raises to the highest version that all members support, so that the command gets later
-    /// fixes too.
-    ///
-    /// # Errors
-    /// [`Refusal::OldMembers`].
-    #[inline(always)]
-    pub(crate) fn need_version(&mut self, version: impl FnOnce() -> u16) -> Result<(), Refusal> {
-        let in_force = self.versions().proposed();
-        // Finding the version of a command takes a lookup, which the usual case skips.
-        if in_force == cluster_version::NEWEST {
-            return Ok(());
+    /// On a leader, raises the cluster version once all members accept a higher one.
+    #[inline]
+    pub(crate) fn raise_version(&mut self) {
+        let proposed = self.versions().proposed();
+        if proposed == NEWEST || !self.raft.is_leader() || self.raft.is_transferring() {
+            return;
         }
-        let version = version();
-        // The other levels of `--fsync` take effect only with a later version.
-        if version == cluster_version::OLDEST && !self.config.fsync.may_confirm() {
-            return Ok(());
+        let version = self.versions().common();
+        if version > proposed {
+            let secret = self.state.store.secret().0.to_le_bytes();
+            if self.push_own(&Command::new(Op::Raise { version, secret: &secret })).is_some() {
+                self.version_state.raised = version;
+            }
         }
-        self.raise_version(in_force, version)
     }
 
-    /// Raises the version that is `in_force` as far as possible, if that reaches `version`.
-    #[inline(never)]
-    fn raise_version(&mut self, in_force: u16, version: u16) -> Result<(), Refusal> {
-        let common = self.versions().common();
-        if version > in_force.max(common) {
-            return Err(Refusal::OldMembers);
-        }
-        if common > in_force {
-            self.push_raise(common);
-        }
-        Ok(())
-    }
-
-    fn push_raise(&mut self, version: u16) -> LogIndex {
-        self.version_state.raised = version;
-        let secret = self.state.store.secret().0.to_le_bytes();
-        self.push(&Command::new(Op::Raise { version, secret: &secret }))
-    }
-
-    /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
-    /// cluster version.
+    /// Appends the first entry of a leader's term (Raft paper, section 8), which also raises the
+    /// cluster version. So all entries of this leader run at [`ACCEPTED_MIN`] or above.
     ///
     /// A new or restored cluster does not wait for members that have not started: it takes the
     /// highest version that the connected ones accept. The handshake refuses an older member that
     /// starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
-        self.version_state.raised = 0;
         let (log, skipped) = (self.raft.log(), self.raft.skipped_since_restore());
         let is_new =
             log.end().term == Term(0) && log.committed() <= LogIndex(1) || skipped.is_some();
-        let oldest =
-            self.versions().oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
+        let oldest = self.versions().oldest_members(NEWEST).filter_map(|it| it.1).min();
         inject_bug!(self, NewClusterIgnoresMembers, oldest = None);
-        let version = match is_new {
-            true => oldest.unwrap_or(cluster_version::NEWEST).max(self.cluster_version()),
-            false => self.cluster_version(),
-        };
-        let index = match version {
-            cluster_version::OLDEST => self.push(&Command::new(Op::Noop)),
-            _ => self.push_raise(version),
-        };
+        let accepted = if is_new { oldest.unwrap_or(NEWEST) } else { self.versions().common() };
+        let version = accepted.max(ACCEPTED_MIN).max(self.cluster_version());
+        self.version_state.raised = version;
+        let secret = self.state.store.secret().0.to_le_bytes();
+        let index = self.push(&Command::new(Op::Raise { version, secret: &secret }));
         if let Some(count) = skipped.filter(|_| Rules::of(version).advances_restored_revision) {
             let (mut list, order) = (Vec::new(), [Removed::skip_revisions(count)]);
             let removal = Removal::encode(Reason::Ended, order.into_iter(), &mut list);

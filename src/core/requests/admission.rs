@@ -3,7 +3,6 @@
 use kvorum_commands::pause::{changes_pause, counts_as_write};
 use kvorum_commands::{cluster_version_of, may_begin_import};
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
 use kvorum_state::import::is_following;
@@ -127,16 +126,12 @@ impl Admission {
         }
         Delay::LogDisk.wait_if(unsynced_capacity(replicated) == 0)?;
         Delay::Replication.wait_if(uncommitted_capacity(replicated) == 0)?;
-        let raised = replicated.need_version(|| match command.session {
-            Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
-            _ => cluster_version_of(&command.op),
-        });
-        if let Err(refusal) = raised {
-            // An entry of an earlier leader may still raise the version.
-            Delay::LeaderChange.wait_if(!replicated.is_ready())?;
-            return Err(refusal.into());
+        if let Some(version) = replicated.versions().missing(|| cluster_version_of(&command.op)) {
+            // An entry of an earlier leader, or the next tick, may still raise the version.
+            let may_rise = !replicated.is_ready() || replicated.versions().supports(version);
+            Delay::LeaderChange.wait_if(may_rise)?;
+            return Err(Refusal::OldMembers.into());
         }
-        // After the version is raised, which changes the rule for scripts.
         if replicated.gauges().are_checked() {
             check_limits(replicated, sender, command)?;
         }

@@ -30,7 +30,6 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 
-use crate::legacy::forwards::Forwards;
 use crate::output::{Replies, ReplyTo};
 use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
@@ -60,7 +59,6 @@ pub(crate) struct Requests {
     dry_runs: DryRuns,
     origins: Origins,
     pub(crate) waits: Waits,
-    pub(crate) forwards: Forwards,
     pub(crate) forwarding: Forwarding,
     /// No read or write times out before this.
     timeouts_resume_at: Instant,
@@ -86,7 +84,6 @@ impl Requests {
             dry_runs: DryRuns::default(),
             origins: Origins::default(),
             waits: Waits::default(),
-            forwards: Forwards::default(),
             forwarding: Forwarding::new(first_query_id),
             timeouts_resume_at: Instant::default(),
             admission: Admission::default(),
@@ -126,7 +123,7 @@ impl Requests {
         let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
         let first = first.min(self.forwarding.deadline());
         let first = first.max(self.timeouts_resume_at).min(self.dry_runs.deadline());
-        first.min(self.waits.deadline()).min(self.forwards.deadline())
+        first.min(self.waits.deadline())
     }
 
     /// Prepares for the requests of a new leadership.

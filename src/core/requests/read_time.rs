@@ -115,13 +115,11 @@ fn entry_for_time(replicated: &mut ReplicatedState, sees_expired: bool) -> Optio
 }
 
 /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
-/// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
-/// TTLs.
+/// wait for these, and their TTLs are not known in advance.
 #[inline]
 fn has_unapplied_entries(replicated: &ReplicatedState) -> bool {
     let RaftRole::Leader { first_index } = replicated.raft.election().role() else { return false };
-    (replicated.is_between_slices() || replicated.raft.log().applied().next() < first_index)
-        && replicated.state.metadata.rules().has_commands
+    replicated.is_between_slices() || replicated.raft.log().applied().next() < first_index
 }
 
 /// Returns an entry whose log time will be at least the current time: the last one of the open

@@ -12,7 +12,6 @@ use kvorum_protocol::{Command, Copies, LogIndex, Op, Request};
 use kvorum_state::outcome::ApplyResult;
 
 use crate::delays::Delay;
-use crate::legacy::forwards::NOBODY;
 use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::raft::Needed;
@@ -103,8 +102,7 @@ impl Requests {
         if needed != Needed::Majority && self.kept_replies.are_full() {
             return replicated.delay(Delay::Replication);
         }
-        let is_legacy = to.connection == NOBODY.connection;
-        let sender = if is_legacy { Sender::Legacy } else { Sender::Client };
+        let sender = Sender::Client;
         match self.admission.append_write(replicated, shards, now, command, principal, sender) {
             Ok(index) => {
                 let timeout = options.timeout.unwrap_or(replicated.config.quorum_timeout);
@@ -139,15 +137,11 @@ impl Requests {
             Op::Call(call) => is_forwardable(call) || changes_pause(&command.op),
             _ => false,
         };
-        let has_version = || {
-            replicated.state.metadata.rules().forwards_writes && replicated.raft.leader().is_some()
-        };
-        if replicated.forwards_writes() && (to.forwards || has_version() && is_for_all()) {
+        let has_leader = replicated.raft.leader().is_some();
+        if replicated.forwards_writes() && (to.forwards || has_leader && is_for_all()) {
             return self.forwarding.forward_write(replicated, now, to, command, options, principal);
         }
-        self.forwards
-            .forward(replicated, now, to, command, options)
-            .unwrap_or(WriteOutcome::Refused(refusal))
+        WriteOutcome::Refused(refusal)
     }
 
     /// Answers the writes whose W is not a majority.

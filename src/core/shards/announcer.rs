@@ -3,9 +3,9 @@
 //! The leader derives each group's announcement from the state, and resends it until it
 //! is acknowledged. A later announcement replaces an earlier one, so none has to be remembered.
 //!
-//! From cluster version 10, a group announces itself only to the root, which passes the
-//! [news](super::news) on. Otherwise a restart of all groups would need a connection between each
-//! two of them. While the root does not reply, a group turns to the others, one at a time.
+//! A group announces itself only to the root, which passes the [news](super::news) on. Otherwise a
+//! restart of all groups would need a connection between each two of them. While the root does not
+//! reply, a group turns to the others, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -171,8 +171,7 @@ impl Announcer {
 
 impl Shards {
     /// Returns the move that the root should order from a group. Its target must have the users
-    /// before it gets any data. The root does not read the reply to its own order, so it gives one
-    /// only when it takes part in no other move, or can set that aside.
+    /// before it gets any data.
     fn order_for<'r>(
         &self,
         replicated: &ReplicatedState,
@@ -181,12 +180,9 @@ impl Shards {
         to: u32,
     ) -> Option<&'r Move> {
         let users = Some(self.description.users.0);
-        let is_busy = to == ROOT
-            && !replicated.state.metadata.rules().repairs_shards
-            && (record.departure.is_some() || record.arrival.is_some())
-            || replicated.state.store.slots.extension().is_rebuilt;
+        let is_rebuilt = replicated.state.store.slots.extension().is_rebuilt;
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
-            MoveState::Running if is_busy => false,
+            MoveState::Running if is_rebuilt => false,
             MoveState::Running => {
                 it.target == ROOT || announcer.acknowledged(it.target).users == users
             }
@@ -281,7 +277,7 @@ impl Shards {
         let (now, own, schedule) = (replicated.raft.now(), record.map.own, &record.schedule);
         let groups = u32::try_from(record.map.groups.len()).expect("groups are few");
         leader.announcer.follow(&record.map);
-        if own == ROOT && replicated.state.metadata.rules().relays_announcements {
+        if own == ROOT {
             let next_round_at = leader.announcer.news.follow(now, &record.map);
             leader.wake(next_round_at);
         }

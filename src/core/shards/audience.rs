@@ -60,8 +60,7 @@ impl Shards {
         backlog: Backlog,
     ) -> Option<Unread> {
         // A deposed leader could not end the pause.
-        let may_refuse = replicated.state.metadata.rules().refuses_unread_messages
-            && backlog.term <= replicated.raft.term().0;
+        let may_refuse = backlog.term <= replicated.raft.term().0;
         let age_us = micros(now.since(self.audience.empty_at.filter(|_| may_refuse)?));
         let pauses = now >= self.audience.pauses_from;
         let sender = replicated.state.store.slots.record()?.map.group(backlog.sender)?;

@@ -149,7 +149,7 @@ impl Shards {
     /// Takes the steps that are due.
     pub(super) fn keep_up(&mut self, replicated: &mut ReplicatedState, leader: &mut Leader) {
         let Some(record) = replicated.state.store.slots.record() else { return };
-        if !replicated.state.metadata.rules().repairs_shards || !is_complete(&record.map) {
+        if !is_complete(&record.map) {
             return;
         }
         let (extension, upkeep) = (replicated.state.store.slots.extension(), &mut leader.upkeep);

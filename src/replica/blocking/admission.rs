@@ -7,7 +7,6 @@ use kvorum_collections::Kind;
 use kvorum_commands::{Blocking, blocking_of};
 use kvorum_core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal, ReplyTo};
 use kvorum_protocol::catalog::is_read;
-use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
@@ -83,9 +82,7 @@ impl<C: Credentials> Waiters<C> {
         let BlockRequest { to, call, session, credentials, options, after, .. } = request;
         let (mut args, is_read) = (Args::new(), is_read(call));
         let forwards = to.forwards && (is_read || node.replicated().forwards_writes());
-        let can_wait = is_read
-            || forwards
-            || node.leads() && node.replicated().versions().supports(COLLECTIONS);
+        let can_wait = is_read || forwards || node.leads();
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
             return BlockResult::Write;
         };

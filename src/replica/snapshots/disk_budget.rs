@@ -176,10 +176,6 @@ impl Snapshots {
             segment_bytes_max: if is_log_full { 0 } else { budget.segment },
             recycle_bytes_max: self.space.recycled_bytes_max(),
             reserve,
-            // Release 0.1.4 rejects such a log. While a downgrade is possible, the segments are
-            // therefore dropped only if space is short, because the member could otherwise stop.
-            drops_truncated: node.state().metadata.rules().drops_truncated_segments
-                || self.space.is_exceeded_by(files),
             replaces_oversized,
         }
     }

@@ -137,7 +137,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
     if report.has_other_limits {
         warn(
             "The --database-limits of this node are not in effect".into(),
-            "Set the same value on all nodes. It needs cluster version 10, or 11 for a new policy.",
+            "Set the same value on all nodes.",
         );
     }
     if let Some(disk) = report.limits.iter().find(|it| it.resource == Resource::Disk)

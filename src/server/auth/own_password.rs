@@ -11,7 +11,6 @@ use std::fmt;
 
 use kvorum_commands::acl::{DEFAULT, User, changed_default};
 use kvorum_core::Node;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 
@@ -105,7 +104,7 @@ impl Users {
     /// Notes the stored password, and adds this node's own if that applies.
     pub(super) fn apply_own_password(&mut self, default: &mut User, node: &Node) {
         self.stored_file_password = default.file_password().map(Into::into);
-        let can_store = Rules::of(node.cluster_version()).stores_password_file;
+        let can_store = node.replicated().versions().stores_password_file();
         let applies = default.needs_no_password()
             || node.raft().membership().is_alone() && has_own_users(node)
             || !can_store && default.file_password().is_none();

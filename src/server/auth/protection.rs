@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use kvorum_commands::acl::{DEFAULT, EtcdGrants, EtcdUse, administers};
 use kvorum_core::Node;
-use kvorum_protocol::cluster_version::{OLDEST, Rules};
 
 use super::{Access, Account, Users};
 
@@ -82,9 +81,7 @@ impl Users {
     /// on to the next node then.
     pub fn former_clients_problem(&self, node: &Node) -> Option<&'static str> {
         let Protection { mode, is_exposed, refuses_dns_clients, .. } = self.protection;
-        let version = node.replicated().versions().stored();
-        let is_new = version == OLDEST && node.replicated().is_blank();
-        if mode.is_some() || is_new || Rules::of(version).is_closed_by_default {
+        if mode.is_some() || !node.replicated().versions().predates_protected_mode() {
             None
         } else if is_exposed && self.allows_anonymous() {
             Some(FORMER_CLIENTS)

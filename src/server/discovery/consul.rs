@@ -11,8 +11,7 @@ use super::records::{RECORDS, RETRY_INTERVAL};
 
 /// Returns the database, or `None` until the applied state determines it.
 fn stored(node: &Node) -> Option<ConsulDatabase> {
-    let is_older =
-        !node.state().metadata.rules().reserves_consul_database && node.applied() >= FOUNDING_ENTRY;
+    let is_older = node.replicated().versions().predates_consul_database();
     if is_older { Some(ConsulDatabase::SHARED) } else { node.store().consul_database }
 }
 

@@ -29,8 +29,7 @@ fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
     if discovery.limits_warning.update(is_overruled, now.monotonic, WARNING_DELAY) {
         log::warn!(
             "this node has --database-limits {own}, but the cluster uses {logged}; a list takes \
-             effect once most voters have it, and all members support cluster version 10, or 11 \
-             for a policy other than lru, lfu and ttl"
+             effect once most voters have it"
         );
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, PASSWORD_FILE, User};
 use kvorum_core::{Instant, Options};
-use kvorum_protocol::cluster_version::{RELEASE_0_1_6, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, Op};
@@ -45,7 +44,7 @@ pub fn store_password(recorder: &mut Recorder<'_>) {
     let may_write = node.is_ready()
         && node.suspension().is_none()
         && has_own_users(node)
-        && node.replicated().versions().supports(RELEASE_0_1_6)
+        && node.replicated().versions().stores_password_file()
         && recorder.now.monotonic >= recorder.discovery.password.next_write;
     let agreed = of_most_voters(recorder.directory(), |it| it.password).flatten();
     let Some(hash) = agreed.filter(|hash| may_write && Some(*hash) != stored) else { return };
@@ -62,7 +61,7 @@ fn warn_if_overruled(
     stored: Option<&str>,
 ) {
     let own = discovery.own.password.as_deref();
-    let can_store = Rules::of(node.cluster_version()).stores_password_file && node.applied().0 > 0;
+    let can_store = node.replicated().versions().stores_password_file() && node.applied().0 > 0;
     let is_overruled = own.is_some() && own != stored && can_store;
     if discovery.password.warning.update(is_overruled, now.monotonic, WARNING_DELAY) {
         log::warn!(

@@ -191,8 +191,8 @@ pub fn runs_consul_checks(directory: Directory<'_>) -> bool {
     directory.node.leader().map(runner_for) == Some(directory.node.config().id)
 }
 
-/// Asks the leader of the current term to transfer leadership. Returns false if a member runs a
-/// release that cannot pass the request on.
+/// Asks the leader of the current term to transfer leadership. Returns false if this node is no
+/// longer a member.
 pub fn request_transfer(recorder: &mut Recorder<'_>, access: &Access) -> bool {
     // The record does not name the user's command, so any change of the user refuses it.
     let authentication = Authentication::Provisional;
@@ -291,8 +291,8 @@ pub(super) fn read<'t>(directory: Directory<'t>, record: Record) -> Option<(LogI
     Some((item.version(), str::from_utf8(item.value()).ok()?.strip_prefix(&prefix(directory))?))
 }
 
-/// Submits a record, without waiting for the outcome. Returns false if the cluster has no records
-/// yet, because a member runs an older release.
+/// Submits a record, without waiting for the outcome. Returns false if this node is alone, or no
+/// longer a member.
 pub(super) fn write(
     recorder: &mut Recorder<'_>,
     record: Record,

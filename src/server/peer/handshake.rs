@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_core::{Instant, Node, Now};
-use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::cluster_version::ACCEPTED_MIN;
 use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
 use kvorum_protocol::peer::{Introduction, Lane, Reason, Rejection, VERSION, wire};
@@ -160,7 +160,7 @@ impl Peers {
         self.epoch += 1;
         let Some(route) = self.routes.get(&member) else { return };
         let dial = &route.dials[lane_index(lane)];
-        let own = self.introduction(member, lane, dial.version, node);
+        let own = self.introduction(member, lane, node);
         let secret = self.authentication.offered(dial.refused_secrets);
         link.stage = Stage::Dialing(link.outbox.append(|out| Dialer::new(own, secret, out)));
         link.deadline = now.monotonic.after(HANDSHAKE_MAX);
@@ -215,8 +215,8 @@ impl Peers {
         }
         let id = self.next_id();
         self.register(&mut stream, id)?;
-        // The acceptor learns the actual peer, lane and version from the caller.
-        let own = self.introduction(self.id, Lane::Control, VERSION, node);
+        // The acceptor learns the actual peer and lane from the caller.
+        let own = self.introduction(self.id, Lane::Control, node);
         let mut acceptor = Acceptor::new(own, self.authentication.expected());
         if self.authentication.is_optional() {
             acceptor.make_secret_optional();
@@ -231,10 +231,10 @@ impl Peers {
 
     // The handshake
 
-    fn introduction(&self, to: NodeId, lane: Lane, version: u16, node: &Node) -> Introduction {
+    fn introduction(&self, to: NodeId, lane: Lane, node: &Node) -> Introduction {
         let (members_index, members) = self.roster.committed();
         Introduction {
-            version,
+            version: VERSION,
             cluster_version: node.replicated().versions().accepted(),
             http_port: self.http_port,
             from: self.id,
@@ -410,8 +410,8 @@ impl Peers {
         let Stage::Accepting(acceptor) = &mut link.stage else {
             unreachable!("only accepted links are welcomed")
         };
-        let Introduction { from: member, lane, boot, epoch, version, .. } = *theirs;
-        let caller = Caller { member, lane, boot, epoch, version };
+        let Introduction { from: member, lane, boot, epoch, .. } = *theirs;
+        let caller = Caller { member, lane, boot, epoch };
         // An unknown peer may be in a newer member list; use the address that it advertises.
         if !self.routes.contains_key(&member) && self.routes.len() >= MEMBERS_MAX {
             return Err(End::TooManyHandshakes);
@@ -457,17 +457,11 @@ impl Peers {
         )
     }
 
-    /// Closes the links to a member's previous process after a new one has called. Also closes
-    /// dialed links that use an older protocol version than the caller.
+    /// Closes the links to a member's previous process after a new one has called.
     fn end_older(&mut self, caller: &Caller, now: &Now, node: &mut Node) {
-        let is_outdated = |lane| {
-            let route = self.routes.get(&caller.member);
-            route.is_some_and(|route| route.dials[lane_index(lane)].version < caller.version)
-        };
-        let outdated = LANES.map(is_outdated);
         let is_older = |link: &Link| match link.origin {
-            Origin::Dialed { member, lane, boot: Some(boot) } => {
-                member == caller.member && (boot != caller.boot || outdated[lane_index(lane)])
+            Origin::Dialed { member, boot: Some(boot), .. } => {
+                member == caller.member && boot != caller.boot
             }
             Origin::Accepted(Some(before)) => {
                 before.member == caller.member && before.boot != caller.boot
@@ -479,17 +473,6 @@ impl Peers {
         }
     }
 
-    /// Whether the same process already uses a newer version than `theirs` on an accepted link.
-    fn has_newer_version(&self, theirs: &Introduction) -> bool {
-        self.links.values().any(|link| {
-            matches!(
-                link.origin,
-                Origin::Accepted(Some(Caller { member, boot, version, .. }))
-                    if (member, boot) == (theirs.from, theirs.boot) && version > theirs.version
-            )
-        })
-    }
-
     /// Opens a dialed connection for messages.
     fn joined(&mut self, link: &mut Link, now: &Now, node: &mut Node) -> Result<(), End> {
         let (&Origin::Dialed { member, lane, .. }, Stage::Dialing(dialer)) =
@@ -498,12 +481,8 @@ impl Peers {
             unreachable!("only dialed links wait for WELCOME")
         };
         let theirs = dialer.theirs().expect("WELCOME was received");
-        if self.has_newer_version(&theirs) {
-            return Err(End::Replaced);
-        }
         link.stage = Stage::Open;
         link.deadline = Instant::NEVER;
-        link.outbox.adds_head_crc = Rules::of(theirs.cluster_version).has_head_crc;
         if lane == Lane::Control {
             // The durable term may have grown since HELLO.
             let term = self.durable.term;
@@ -533,13 +512,18 @@ impl Peers {
     }
 }
 
-/// Refuses a peer that could not apply the log. Its version is still recorded, for the status.
+/// Refuses a peer that could not apply the log, or the first entry of this node as a leader. Its
+/// version is still recorded, for the status.
 fn check_cluster_version(theirs: &Introduction, node: &mut Node) -> Result<(), Rejection> {
-    if Rules::of(theirs.cluster_version).includes(node.cluster_version()) {
+    let in_effect = node.cluster_version();
+    if theirs.cluster_version >= in_effect.max(ACCEPTED_MIN) {
         return Ok(());
     }
     node.cluster().set_version_of(theirs.from, theirs.cluster_version);
-    Err(Rejection::cluster_version(theirs, node.cluster_version()))
+    Err(match in_effect > ACCEPTED_MIN {
+        true => Rejection::cluster_version(theirs, in_effect),
+        false => Rejection::below_minimum(theirs),
+    })
 }
 
 /// `TCP_USER_TIMEOUT`: how long sent bytes may stay unacknowledged. Without it, a connection would

@@ -62,8 +62,6 @@ pub struct Caller {
     pub boot: u64,
     /// Counts the connections of that process.
     pub epoch: u64,
-    /// Its peer protocol version.
-    pub version: u16,
 }
 
 /// Why a connection ends.

@@ -25,8 +25,6 @@ pub struct Outbox {
     bytes: usize,
     /// An empty buffer for the next frames.
     spare: Vec<u8>,
-    /// Whether the receiver accepts a [`head_crc`](frame::add_head_crc).
-    pub adds_head_crc: bool,
 }
 
 #[derive(Debug)]
@@ -64,13 +62,10 @@ impl Outbox {
 
     /// Adds the frame that `encode` appends to the given buffer.
     pub fn push_frame(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
-        let adds_head_crc = self.adds_head_crc;
         self.append(|out| {
             let start = out.len();
             encode(out);
-            if adds_head_crc {
-                frame::add_head_crc(&mut out[start..]);
-            }
+            frame::add_head_crc(&mut out[start..]);
         });
     }
 
@@ -185,6 +180,15 @@ mod tests {
             messages.push(heartbeat.clone());
         }
         messages
+    }
+
+    #[test]
+    fn a_large_frame_gets_a_head_crc() {
+        let mut outbox = Outbox::default();
+        let mut socket = Narrow { capacity: usize::MAX, taken: Vec::new() };
+        outbox.push(&Message::KeysRead { term: Term(1), hashes: Bytes::from_static(b"hash") });
+        assert!(outbox.send(&mut socket).unwrap());
+        assert_ne!(socket.taken[10..12], [0, 0]);
     }
 
     #[test]

@@ -539,14 +539,6 @@ impl Peers {
         }
         route.has_other_secret = has_other_secret;
         let dial = route.dial(lane);
-        let is_other_version = matches!(
-            end,
-            End::Refused { refusal, .. } if refusal.reason == Reason::Version
-        );
-        if is_other_version && dial.fall_back_to_old_version(now.monotonic) {
-            log::debug!("member {member}: retrying with an older peer protocol version");
-            return;
-        }
         let is_optional = self.security.as_ref().is_some_and(|security| !security.is_required);
         if matches!(end, End::NoTls) && is_optional {
             dial.fall_back_to_plaintext(now.monotonic);

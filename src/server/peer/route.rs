@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::peer::{Lane, VERSION, VERSION_MIN};
+use kvorum_protocol::peer::Lane;
 use kvorum_protocol::{LogIndex, Member, NodeId};
 
 use kvorum_core::Instant;
@@ -69,8 +69,6 @@ pub struct Dial {
     redial_at: Instant,
     /// The address dialed last; empty before the first dial.
     pub address: String,
-    /// The peer protocol version in use, or to be offered.
-    pub version: u16,
     /// Dial in plaintext, because the member did not answer in TLS.
     pub is_plain: bool,
     /// How often the member has refused a secret, which selects the next one.
@@ -107,7 +105,6 @@ impl Route {
             failures: 0,
             redial_at: Instant::default(),
             address: String::new(),
-            version: VERSION,
             is_plain: false,
             refused_secrets: 0,
         };
@@ -231,17 +228,6 @@ impl Route {
 }
 
 impl Dial {
-    /// Falls back to the oldest protocol version after a rejection, and redials at once. Returns
-    /// false if that version was already in use.
-    pub fn fall_back_to_old_version(&mut self, now: Instant) -> bool {
-        let has_older = self.version > VERSION_MIN;
-        if has_older {
-            self.version = VERSION_MIN;
-            self.state = DialState::Waiting(now);
-        }
-        has_older
-    }
-
     /// Falls back to plaintext, and redials at once.
     pub fn fall_back_to_plaintext(&mut self, now: Instant) {
         self.is_plain = true;
@@ -250,7 +236,6 @@ impl Dial {
 
     /// Backs off after a failed connect or handshake.
     pub fn failed(&mut self, now: Instant) {
-        self.version = VERSION;
         self.is_plain = false;
         let pause = BACKOFF_MS[self.failures.min(BACKOFF_MS.len() - 1)];
         self.failures += 1;
@@ -262,8 +247,7 @@ impl Dial {
     /// Redials at once after an open connection broke, unless the member keeps closing them.
     pub fn broke(&mut self, now: Instant) {
         self.failures = 0;
-        // The member may have restarted with another release or with TLS.
-        self.version = VERSION;
+        // The member may have restarted with TLS.
         self.is_plain = false;
         let at = now.max(self.redial_at);
         self.state = DialState::Waiting(at);
@@ -310,20 +294,6 @@ mod tests {
         dial.failed(ms(2000));
         route.redial_now(ms(2001));
         assert_eq!(route.dial(Lane::Bulk).state, DialState::Waiting(ms(2001)));
-    }
-
-    #[test]
-    fn an_older_version_is_used_for_one_connection() {
-        let mut route = route();
-        let dial = route.dial(Lane::Bulk);
-        for end in [Dial::failed, Dial::broke] {
-            assert_eq!(dial.version, VERSION);
-            assert!(dial.fall_back_to_old_version(ms(7)));
-            assert_eq!((dial.version, dial.state), (VERSION_MIN, DialState::Waiting(ms(7))));
-            assert!(!dial.fall_back_to_old_version(ms(8)), "there is none before it");
-            end(dial, ms(9));
-        }
-        assert_eq!(dial.version, VERSION);
     }
 
     #[test]

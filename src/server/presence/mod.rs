@@ -21,7 +21,6 @@ use std::time::Duration;
 use kvorum_commands::{SubscriptionKind, encode_subscribers, matches};
 use kvorum_core::{HealthReport, Instant, Node};
 use kvorum_protocol::NodeId;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
 
 use crate::peer::Peers;
@@ -218,12 +217,10 @@ impl Presence {
         }
     }
 
-    /// Sets this node's row of [`Topic::IndexPause`]. Release 0.1.4 expects a bit for each
-    /// index.
+    /// Sets this node's row of [`Topic::IndexPause`].
     pub fn set_requests_pause(&mut self, is_requested: bool) {
         if self.requests_pause() != is_requested {
-            let bits = if is_requested { u64::MAX } else { 0 };
-            self.set(Topic::IndexPause, &Arc::default(), bits);
+            self.set(Topic::IndexPause, &Arc::default(), is_requested.into());
         }
     }
 
@@ -320,19 +317,13 @@ impl Presence {
     /// Follows the connections to the members, and applies the frames that they have sent.
     pub fn receive(&mut self, now: Instant, node: &Node, mut peers: Option<&mut Peers>) {
         let frames = peers.as_mut().map(|peers| peers.take_presence()).unwrap_or_default();
-        let is_old = |id| {
-            node.replicated().versions().oldest_members(RELEASE_0_1_3).any(|(old, _)| old == id)
-        };
-        let peers = peers.filter(|_| !is_old(node.config().id));
         let links = |id| peers.as_ref().map_or([None; 2], |peers| peers.presence_links(id));
         for member in node.members().members().iter().filter(|it| links(it.id) != [None; 2]) {
-            if !self.members.contains_key(&member.id) && !is_old(member.id) {
-                self.members.insert(member.id, Member::default());
-            }
+            self.members.entry(member.id).or_default();
         }
         let changed = &mut self.changed_queues;
         self.members.retain(|&id, member| {
-            let is_member = node.members().get(id).is_some() && !is_old(id);
+            let is_member = node.members().get(id).is_some();
             let links = if is_member { links(id) } else { [None; 2] };
             member.follow_links(links, changed);
             links != [None; 2]

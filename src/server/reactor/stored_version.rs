@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
+use kvorum_protocol::cluster_version::{OLDEST, first_release};
 
 use kvorum_core::Node;
 use kvorum_state::metadata::RESTORED;
@@ -57,10 +57,7 @@ impl StoredVersion {
             Some(held) if held < version => {
                 log::warn!("{state}; --hold-cluster-version {held} cannot lower the version");
             }
-            Some(held) => log::info!(
-                "{state}; --hold-cluster-version {held} disables {}",
-                features_above(held)
-            ),
+            Some(held) => log::info!("{state}; --hold-cluster-version {held} is set"),
         }
         let loss = "older releases are not locked out of the data";
         self.write(loss, move |disk| wal::guard(disk, version));

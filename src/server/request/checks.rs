@@ -8,7 +8,7 @@ use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_commands::reach::{Target, each_target};
 use kvorum_commands::{may_need_all_keys, runs_keyless_script};
 use kvorum_core::{Refusal, ReplyTo};
-use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::detail::NEEDS_ALL_KEYS;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
@@ -89,25 +89,11 @@ impl ClientState {
             turn.server.latencies.refuse(reason);
             return Execution::Answered;
         }
-        let with_leases = match request {
-            Request::Write(_) if needs_user && uses_leases(request) => {
-                match turn.node.replicated().versions().for_writes() {
-                    Some(version) => Rules::of(version).leases_have_owners,
-                    None => return Execution::Later,
-                }
-            }
-            _ => true,
-        };
         let hides_names = !matches!(request, Request::Write(_))
-            || turn
-                .node
-                .replicated()
-                .versions()
-                .for_writes()
-                .is_none_or(|it| Rules::of(it).hides_names);
+            || turn.node.replicated().versions().hides_names();
         let rules = self.access.rules().filter(|_| hides_names);
         let named = match needs_user {
-            true => in_name_of(self.user(), request, with_leases, rules, &mut scratch),
+            true => in_name_of(self.user(), request, rules, &mut scratch),
             false => None,
         };
         let request = named.as_ref().unwrap_or(request);

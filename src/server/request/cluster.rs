@@ -6,7 +6,6 @@ use kvorum_commands::CommandNumber;
 use kvorum_core::rebuild::Order;
 use kvorum_core::shards::encode_extended;
 use kvorum_core::{ChangeRefusal, Refusal, TransferError};
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::shards::Message as _;
@@ -134,7 +133,7 @@ pub(super) fn cluster_version_error<'t>(
             None => format!("node {id} has not reported its release"),
         });
     let old = old.collect::<Vec<_>>().join(", ");
-    let message = match !Rules::of(turn.node.replicated().versions().accepted()).includes(version) {
+    let message = match turn.node.replicated().versions().accepted() < version {
         true => format!(
             "not applied: this command needs cluster version {version}: {old}; restart the members \
              without --hold-cluster-version"

@@ -16,6 +16,7 @@ use kvorum_protocol::facts::{
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::peer::NamedClient;
 use kvorum_protocol::resp::Args;
+use kvorum_state::settings;
 use kvorum_state::store::search::Indexing;
 use log::LevelFilter;
 
@@ -127,7 +128,7 @@ pub fn with_facts<R>(
             settings: &turn.server.control.settings,
             log_level: log_level(),
             notices: turn.node.replicated().notices(),
-            script_steps_max: turn.node.replicated().versions().script_steps_max(),
+            script_steps_max: settings::script_steps_max(turn.node.store()),
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_config::Fsync;
 use kvorum_core::{Evict, Node, NodeConfig, SyncSetting};
 use kvorum_protocol::limits::INCREMENTAL_LOG_BYTES_MIN;
 use kvorum_protocol::peer::Secret;
@@ -87,7 +86,6 @@ impl Prepared {
         let undecided = data.recovery.undecided_users();
         warn_of_shared_eviction(&settings);
         let mut node = Node::new(node_config(&settings, start), data.recovery, data.writer.room());
-        warn_of_old_version(&config, &node);
         warn_of_bootstrap(&settings, &node);
         configure(&mut node, &settings);
         let snapshots = snapshots_config(
@@ -285,17 +283,6 @@ fn warn_of_shared_eviction(settings: &Settings) {
             "with --evict, Memcached's items displace the keys of all databases; to evict only \
              items, replace it with --database-limits {}=lru",
             it.database
-        );
-    }
-}
-
-fn warn_of_old_version(config: &Config, node: &Node) {
-    let is_old = node.applied().0 > 1 || node.config().held_version.is_some();
-    if config.fsync != Fsync::Always && is_old && !node.state().metadata.rules().commits_unsynced {
-        log::warn!(
-            "--fsync {} means always until cluster version 11, which needs this release on all \
-             members, without --hold-cluster-version",
-            config.fsync
         );
     }
 }

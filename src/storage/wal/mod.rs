@@ -77,9 +77,6 @@ pub struct LogBudget {
     pub recycle_bytes_max: u64,
     /// How new segments treat the file `reserve`.
     pub reserve: ReserveUse,
-    /// Whether truncated entries are dropped before a snapshot has passed their indexes. The log
-    /// then starts beyond the snapshot, which releases up to 0.1.4 reject.
-    pub drops_truncated: bool,
     /// Whether segments that are longer than new ones are replaced: the spare at once, and the
     /// active one when a snapshot covers it. That withdraws capacity, so it is set only while the
     /// core accepts no batches, and the first budget after that must clear it.

@@ -181,8 +181,8 @@ mod programs {
     use super::*;
 
     #[test]
-    fn a_nearly_full_store_of_0_1_4_is_upgraded() {
-        let old = disk::is_allowed().then(|| program("kvorum-0.1.4", "kvorum")).flatten();
+    fn a_nearly_full_store_of_0_1_5_is_upgraded() {
+        let old = disk::is_allowed().then(|| program("kvorum-0.1.5", "kvorum")).flatten();
         let Some(old) = old else { return };
         for flags in [&[][..], &[TIERED]] {
             let mut run = Run::start(flags, Some(Path::new(&old)));

@@ -5,7 +5,6 @@ mod amnesia;
 mod caller;
 mod directories;
 mod non_members;
-mod releases;
 mod replaced;
 mod secrets;
 

@@ -47,6 +47,24 @@ fn each_handshake_mismatch_is_rejected_and_logged_once() {
 }
 
 #[test]
+fn a_peer_of_an_unsupported_release_is_told_to_upgrade() {
+    let mut cluster = Cluster::start_with(3, 0, &["--hold-cluster-version=11"]);
+    cluster.kill(3);
+    let good = || introduction(&cluster, 3, 1);
+    for (old, reason) in [
+        (Introduction { cluster_version: 10, ..good() }, Reason::CLUSTER_VERSION),
+        (Introduction { version: 3, ..good() }, Reason::Version),
+    ] {
+        let Err(Failure::Refused { refusal, .. }) = call(&cluster, old) else {
+            panic!("{reason:?}: it is not refused")
+        };
+        assert_eq!(refusal.reason, reason);
+        assert!(refusal.sentence.contains("to release 0.1.5"), "{refusal}");
+    }
+    assert!(call(&cluster, Introduction { cluster_version: 11, ..good() }).is_ok());
+}
+
+#[test]
 fn bytes_of_other_protocols_close_their_connection_and_nothing_else() {
     let mut cluster = Cluster::start(3);
     let mut large = vec![0; 64];

@@ -122,16 +122,11 @@ pub fn admits(group: &Group, secret: &str) -> bool {
 }
 
 #[test]
-fn a_group_of_an_earlier_cluster_version_delays_a_rotation() {
+fn a_stopped_group_delays_a_rotation() {
     let mut store = Store::launch(&[1], &[]);
-    store.push(Group::launch(1, &["--hold-cluster-version", "8"]));
+    store.push(Group::launch(1, &[]));
     store.join(2);
     let before = secret(&store);
-    assert_fails(
-        store.try_shard(&["rotate-secret", "--timeout-ms", "1500"]),
-        1,
-        "waits for group 2",
-    );
     store.group_mut(2).kill(1);
     assert_fails(
         store.try_shard(&["rotate-secret", "--timeout-ms", "1500"]),
@@ -397,17 +392,5 @@ mod slow {
             admits(store.group(2), &secret(&store)) && !admits(store.group(3), &secret(&store))
         );
         store.move_key("foo", ROOT);
-    }
-
-    #[test]
-    fn a_cancelled_move_to_a_group_of_an_earlier_cluster_version_is_not_set_aside() {
-        let mut store = start(2);
-        store.push(Group::launch(1, &["--hold-cluster-version", "8"]));
-        store.join(3);
-        store.group_mut(2).kill(1);
-        store.plan("12182", &[[2, 3]]);
-        let fourth = store.push(Group::launch(1, &[]));
-        store.join(fourth);
-        assert_fails(store.try_shard(&["move", "0", "--to", "4"]), 2, "has scheduled moves");
     }
 }

@@ -155,7 +155,6 @@ pub fn read_slice(
         caller,
         user: "default",
         rules: None,
-        is_extended: true,
         settings,
         state,
         members: &members(),

@@ -176,7 +176,7 @@ impl World {
         if let Some(rules) = self.replica.state.store.item(USERS, self.model.user.as_bytes()) {
             let user = User::parse(rules.value());
             user.permits_request(&request).ok()?;
-            named = in_name_of(self.model.user, &request, true, Some(&user), &mut scratch);
+            named = in_name_of(self.model.user, &request, Some(&user), &mut scratch);
         }
         let Request::Write(command) = named.unwrap_or(request) else { unreachable!("a write") };
         self.replica.apply(command.op);

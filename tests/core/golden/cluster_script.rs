@@ -40,7 +40,7 @@ pub enum Step {
         /// How many bytes of a snapshot a message carries.
         #[arg(key)]
         part: Option<usize>,
-        /// The cluster version that all programs know and say; with 2 they tell their clocks.
+        /// The cluster version that all programs know and say; with it they tell their clocks.
         #[arg(key)]
         knows: Option<u16>,
         /// The memory limit of node 1; the other nodes have none.

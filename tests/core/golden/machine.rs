@@ -45,8 +45,8 @@ pub struct Setup {
     pub part_bytes: usize,
     /// It was added to a cluster that has begun.
     pub joins: bool,
-    /// The cluster version that all programs know, as they say when they meet; without it they are
-    /// of a release that does not say so.
+    /// The cluster version that all programs know, as they say when they meet; without it, the
+    /// minimum, and their clocks are lost on the way, which keeps the traces short.
     pub knows: Option<u16>,
     /// Whether requests are forwarded to the leader, as those of Redis clients are.
     pub forwards: bool,
@@ -305,7 +305,9 @@ impl Machine {
     /// A connection to a member stands.
     pub fn member_connected(&mut self, member: NodeId) {
         let version = self.known.get(&member).copied().or(self.setup.knows);
-        self.node.cluster().set_version_of(member, version.unwrap_or(cluster_version::OLDEST));
+        self.node
+            .cluster()
+            .set_version_of(member, version.unwrap_or(cluster_version::ACCEPTED_MIN));
         self.node.member_connected(&self.now, member);
     }
 
@@ -463,6 +465,9 @@ impl Machine {
     }
 
     fn take_messages(&mut self) {
+        if self.setup.knows.is_none() {
+            self.out.messages.retain(|(_, message)| !matches!(message, Message::Clock { .. }));
+        }
         self.messages.append(&mut self.out.messages);
         self.fetches.append(&mut self.out.fetches);
         self.snapshots.fetches.append(&mut self.out.snapshot_fetches);
@@ -568,7 +573,7 @@ fn start(setup: &Setup, snapshot: Option<&Snapshot>, disk: &Disk) -> Node {
         ..NodeConfig::new(setup.id, members)
     };
     let mut node = Node::new(config, recovery, setup.log_capacity_bytes);
-    let version = setup.knows.unwrap_or(cluster_version::OLDEST);
+    let version = setup.knows.unwrap_or(cluster_version::ACCEPTED_MIN);
     (1..=setup.voters + setup.learners)
         .for_each(|id| node.cluster().set_version_of(NodeId(id), version));
     if let Some(bug) = setup.bug {

@@ -4,7 +4,7 @@ use kvorum::disk::{BLOCK_BYTES, Disk};
 use kvorum::wal::{self, WalConfig, WalError};
 use kvorum_protocol::LogIndex;
 
-use crate::support::log_workload::{Fact, Journal, Replayed, Running, budget, config};
+use crate::support::log_workload::{Fact, Journal, Replayed, Running, config};
 use crate::support::memory_disk::{Loss, MemoryDisk};
 
 const SEGMENT_BYTES: u64 = 48 << 10;
@@ -84,17 +84,6 @@ fn truncated_segments_are_dropped_after_a_restart() {
     assert!(is_short(&mut open(&disk, &mut journal)));
     let mut log = open(&disk.after_power_cut(Loss::All, 0), &mut journal);
     assert!(is_short(&mut log) && log.recovered.segments == 1);
-}
-
-#[test]
-fn truncated_segments_stay_while_an_older_release_may_need_them() {
-    let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
-    let mut log = deposed(&disk, &mut journal);
-    log.writer.set_budget(budget(false));
-    log.sync(&mut journal).unwrap();
-    assert!(!is_short(&mut log));
-    log.writer.set_budget(budget(true));
-    assert!(is_short(&mut log));
 }
 
 #[test]

@@ -194,18 +194,15 @@ mod slow {
     use super::*;
 
     #[test]
-    fn limits_can_be_raised_from_cluster_version_9_on() {
+    fn limits_can_be_raised() {
         let writes =
             |count| txn((0..count).map(|it: u32| Operation::Put(put(&it.to_string(), ""))));
-        for (hold, expected) in [("none", 0), ("8", 9)] {
-            let flags = ["--etcd-request-bytes-max=4mb", "--etcd-txn-ops-max=5000"];
-            let node = Node::start(&[&flags[..], &["--hold-cluster-version", hold]].concat());
-            let client = node.client();
-            assert_eq!(code(put("k", &"v".repeat(4_000_000)).try_send(&client)), expected);
-            assert_eq!(code(writes(5000).try_send(&client)), expected);
-            assert_eq!(code(put("k", &"v".repeat(4 << 20)).try_send(&client)), 3);
-            assert_eq!(code(writes(5001).try_send(&client)), 3);
-        }
+        let node = Node::start(&["--etcd-request-bytes-max=4mb", "--etcd-txn-ops-max=5000"]);
+        let client = node.client();
+        assert_eq!(code(put("k", &"v".repeat(4_000_000)).try_send(&client)), 0);
+        assert_eq!(code(writes(5000).try_send(&client)), 0);
+        assert_eq!(code(put("k", &"v".repeat(4 << 20)).try_send(&client)), 3);
+        assert_eq!(code(writes(5001).try_send(&client)), 3);
     }
 
     #[test]

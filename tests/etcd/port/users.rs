@@ -84,17 +84,15 @@ fn a_backup_needs_the_keyspace_once_that_is_used() {
 }
 
 #[test]
-fn changing_the_default_user_keeps_its_etcd_access_from_cluster_version_9_on() {
-    for (hold, expected) in [("none", 0), ("8", 7)] {
-        let node = Node::start(&["--hold-cluster-version", hold]);
-        let anonymous = Client::connect(&node.endpoint, &Options::default()).unwrap();
-        assert_eq!(node.redis("ACL SETUSER default -flushall"), "+OK");
-        assert_eq!(code(put("k", "v").try_send(&anonymous)), expected, "{hold}");
-        // A later change does not bring a removed permission back.
-        for rule in ["resetetcd", "+flushall"] {
-            assert_eq!(node.redis(&format!("ACL SETUSER default {rule}")), "+OK");
-            assert_eq!(code(put("k", "v").try_send(&anonymous)), 7, "{hold}: {rule}");
-        }
+fn changing_the_default_user_keeps_its_etcd_access() {
+    let node = Node::start(&[]);
+    let anonymous = Client::connect(&node.endpoint, &Options::default()).unwrap();
+    assert_eq!(node.redis("ACL SETUSER default -flushall"), "+OK");
+    assert_eq!(code(put("k", "v").try_send(&anonymous)), 0);
+    // A later change does not bring a removed permission back.
+    for rule in ["resetetcd", "+flushall"] {
+        assert_eq!(node.redis(&format!("ACL SETUSER default {rule}")), "+OK");
+        assert_eq!(code(put("k", "v").try_send(&anonymous)), 7, "{rule}");
     }
 }
 

@@ -97,7 +97,6 @@ fn serve(cluster: &mut Cluster, line: &[u8]) -> Option<Response> {
                 caller: settings.address,
                 user: "default",
                 rules: None,
-                is_extended: true,
                 settings: &settings,
                 state: cluster.state(),
                 members: &members,

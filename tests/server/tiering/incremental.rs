@@ -122,12 +122,11 @@ mod slow {
     }
 
     #[test]
-    fn only_a_group_of_three_voters_at_the_new_version_has_them_by_default() {
+    fn only_a_group_of_three_voters_has_them_by_default() {
         for (voters, flags, expected) in [
             (1, &[SPILL][..], [1, 0]),
             (3, &[SPILL], [0, 1]),
             (3, &[SPILL, "--incremental-snapshots=false"], [1, 0]),
-            (3, &[SPILL, INCREMENTAL, "--hold-cluster-version=9"], [1, 0]),
         ] {
             let cluster = Cluster::start_with(voters, 0, flags);
             let leader = cluster.node(cluster.leader());

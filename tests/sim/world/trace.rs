@@ -110,13 +110,7 @@ pub fn words(message: &Message) -> String {
             format!("FORWARD term={term} first={first} writes={count}")
         }
         Message::ForwardReport(report) => format!("{report:?}"),
-        Message::PublishRequest { term, id, call } => {
-            format!("PUBLISH_REQUEST term={term} id={id} {} bytes", call.len())
-        }
         Message::KeysRead { term, hashes } => format!("KEYS_READ term={term} {}", hashes.len() / 4),
-        Message::PublishReply { term, id, index } => {
-            format!("PUBLISH_REPLY term={term} id={id} index={index}")
-        }
         Message::DurableRequest { term, id } => format!("DURABLE_REQUEST term={term} id={id}"),
         Message::DurableReply { term, id, last, last_term } => {
             format!("DURABLE_REPLY term={term} id={id} last={last}@{last_term}")

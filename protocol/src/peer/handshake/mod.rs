@@ -18,11 +18,11 @@
 //! information, and then accepts or refuses. No state outside the handshake changes until the peer
 //! has proved that it has the secret.
 
+use super::VERSION;
 use super::frame::{self, kind};
 use super::introduction::Introduction;
 use super::rejection::{Reason, Rejection, SENTENCE_BYTES_MAX};
 use super::secret::{PROOF_BYTES, Secret};
-use super::{VERSION, VERSION_MIN};
 use crate::error::DecodeError;
 use crate::membership::MemberList;
 use crate::types::NodeId;
@@ -137,7 +137,7 @@ impl Transcript {
 fn introduction(own: NodeId, body: &[u8]) -> Result<Result<Introduction, Rejection>, DecodeError> {
     let version = body.first_chunk::<2>().ok_or(DecodeError::Truncated)?;
     let version = u16::from_le_bytes(*version);
-    if !(VERSION_MIN..=VERSION).contains(&version) {
+    if version != VERSION {
         return Ok(Err(Rejection::version(own, version)));
     }
     Introduction::decode(body).map(Ok)
@@ -208,9 +208,6 @@ impl Dialer {
                     Ok(theirs) => theirs,
                     Err(refusal) => return Err(self.fail(refusal, out)),
                 };
-                if theirs.version != self.own.version {
-                    return Err(Failure::Malformed(DecodeError::Invalid("version")));
-                }
                 if theirs.lane != self.own.lane {
                     return Err(Failure::Malformed(DecodeError::Invalid("lane")));
                 }
@@ -279,7 +276,7 @@ enum AcceptorState {
 }
 
 impl Acceptor {
-    /// Waits for a HELLO, which determines the recipient, lane and version of `own`.
+    /// Waits for a HELLO, which determines the recipient and the lane of `own`.
     #[must_use]
     pub fn new(mut own: Introduction, secret: Option<Secret>) -> Acceptor {
         own.has_secret = secret.is_some();
@@ -321,7 +318,6 @@ impl Acceptor {
                 self.transcript.hello = frame.to_vec();
                 self.own.to = theirs.from;
                 self.own.lane = theirs.lane;
-                self.own.version = theirs.version;
                 if self.is_secret_optional && !theirs.has_secret {
                     self.own.has_secret = false;
                     self.transcript.secret = None;

@@ -1,7 +1,6 @@
 //! Both sides of a handshake, driven frame by frame.
 
 use super::*;
-use crate::cluster_version;
 use crate::membership::{Change, Member, Role};
 use crate::peer::Lane;
 use crate::peer::frame::{Phase, frame_bytes};
@@ -123,44 +122,6 @@ fn a_handshake_succeeds_with_and_without_a_secret() {
 }
 
 #[test]
-fn the_acceptor_answers_in_the_version_of_the_dialer() {
-    let old = |introduction: Introduction| Introduction { version: VERSION_MIN, ..introduction };
-    let both = [old(introduction_of(1, 2)), introduction_of(2, 1)];
-    let said = |introduction: Introduction| Introduction {
-        cluster_version: cluster_version::OLDEST,
-        http_port: 0,
-        ..old(introduction)
-    };
-    let expected = Outcome::Met {
-        dialer: Box::new(said(introduction_of(1, 2))),
-        acceptor: Box::new(said(introduction_of(2, 1))),
-    };
-    assert_eq!(meet(both, [None, None], &members(&[1, 2, 3])), expected);
-}
-
-#[test]
-fn an_answer_in_another_version_ends_the_handshake() {
-    let old = Introduction { version: VERSION_MIN, ..introduction_of(1, 2) };
-    let (mut hello, mut welcome) = (Vec::new(), Vec::new());
-    let _ = Dialer::new(old, None, &mut hello);
-    let mut acceptor = Acceptor::new(introduction_of(2, 1), None);
-    assert_eq!(acceptor.receive(&hello, &members(&[1, 2, 3]), &mut welcome), Ok(Step::Wait));
-    let mut dialer = Dialer::new(introduction_of(1, 2), None, &mut Vec::new());
-    let received = dialer.receive(&frames(&welcome)[0], &mut Vec::new());
-    assert_eq!(received, Err(Failure::Malformed(DecodeError::Invalid("version"))));
-}
-
-#[test]
-fn there_is_no_cluster_version_0() {
-    let mut hello = Vec::new();
-    let none = Introduction { cluster_version: 0, ..introduction_of(1, 2) };
-    let _ = Dialer::new(none, None, &mut hello);
-    let mut acceptor = Acceptor::new(introduction_of(2, 1), None);
-    let received = acceptor.receive(&hello, &members(&[1, 2, 3]), &mut Vec::new());
-    assert_eq!(received, Err(Failure::Malformed(DecodeError::Invalid("cluster version"))));
-}
-
-#[test]
 fn the_bytes_are_those_of_the_specification() {
     let mut hello = Vec::new();
     let _ = Dialer::new(introduction_of(1, 2), None, &mut hello);
@@ -181,33 +142,6 @@ fn the_bytes_are_those_of_the_specification() {
     .concat();
     assert_eq!(hello[4..12], [120, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(hello[12..], body);
-}
-
-/// The encoding of the releases before version 4.
-#[test]
-fn version_3_keeps_its_bytes() {
-    let mut hello = Vec::new();
-    let old = Introduction { version: 3, ..introduction_of(1, 2) };
-    let _ = Dialer::new(old, None, &mut hello);
-    let expected: Vec<u8> = [
-        &[120, 35, 141, 80, 116, 0, 0, 0, 1, 0, 0, 0][..],
-        // Version, flags, lane, from, to.
-        &[3, 0, 0, 1, 1, 0, 2, 0],
-        // Cluster, incarnation, boot, epoch.
-        &[7_u64, 100, 1, 1].map(u64::to_le_bytes).concat(),
-        &members(&[1, 2, 3]).fingerprint().to_le_bytes(),
-        // Term, durable.
-        &[5_u64, 12].map(u64::to_le_bytes).concat(),
-        &[1; 16],
-        &8_u64.to_le_bytes(),
-        // One is known.
-        &[1, 0],
-        b"\x03b:1",
-        &[3, 0],
-        &300_u64.to_le_bytes(),
-    ]
-    .concat();
-    assert_eq!(hello, expected);
 }
 
 #[test]
@@ -323,13 +257,13 @@ fn a_proof_from_another_handshake_is_rejected() {
 fn a_version_mismatch_is_reported_before_other_errors() {
     let mut hello = Vec::new();
     let start = frame::begin(&mut hello, kind::HELLO, 0);
-    hello.extend_from_slice(&[9, 0, b'?']);
+    hello.extend_from_slice(&[3, 0, b'?']);
     frame::finish(&mut hello, start, 0);
     let mut out = Vec::new();
     let mut acceptor = Acceptor::new(introduction_of(2, 2), None);
     match acceptor.receive(&hello, &members(&[1, 2]), &mut out) {
         Err(Failure::Refuses(Rejection { reason: Reason::Version, sentence })) => {
-            assert!(sentence.contains("version 9"), "{sentence}");
+            assert!(sentence.contains("version 3; upgrade the older"), "{sentence}");
         }
         other => panic!("{other:?}"),
     }

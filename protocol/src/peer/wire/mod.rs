@@ -5,15 +5,12 @@ use bytes::Bytes;
 
 use super::forward::{Forward, ForwardReport};
 use super::frame::{
-    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, PUBLISH_HEAD_BYTES,
-    SNAPSHOT_HEAD_BYTES, kind,
+    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, kind,
 };
 use super::message::{Append, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
-use crate::limits::{
-    FORWARDED_BYTES_MAX, LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX,
-};
+use crate::limits::{LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX};
 use crate::types::{LogIndex, Term};
 
 /// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired` or
@@ -75,22 +72,11 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         }
         Message::Forward(ref forward) => forward.encode(out),
         Message::ForwardReport(ref report) => report.encode(out),
-        Message::PublishRequest { term, id, ref call } => {
-            assert!(call.len() <= FORWARDED_BYTES_MAX, "a message is over its limit");
-            let start = frame::begin(out, kind::PUBLISH_REQUEST, 0);
-            out.extend_from_slice(&term.0.to_le_bytes());
-            out.extend_from_slice(&id.to_le_bytes());
-            out.extend_from_slice(call);
-            frame::finish(out, start, 0);
-        }
         Message::KeysRead { term, ref hashes } => {
             let start = frame::begin(out, kind::KEYS_READ, 0);
             out.extend_from_slice(&term.0.to_le_bytes());
             out.extend_from_slice(hashes);
             frame::finish(out, start, 0);
-        }
-        Message::PublishReply { term, id, index } => {
-            put(out, kind::PUBLISH_REPLY, false, &[term.0, id, index.0]);
         }
         Message::DurableRequest { term, id } => {
             put(out, kind::DURABLE_REQUEST, false, &[term.0, id]);
@@ -232,20 +218,10 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::FORWARD => Message::Forward(Forward::decode(bytes)?),
         kind::FORWARD_REPORT => Message::ForwardReport(ForwardReport::decode(bytes)?),
-        kind::PUBLISH_REQUEST => {
-            let head = bytes.get(FRAME_HEAD_BYTES..PUBLISH_HEAD_BYTES);
-            let [own, id] = fields(head.ok_or(DecodeError::Truncated)?)?;
-            let call = bytes.slice(PUBLISH_HEAD_BYTES..);
-            Message::PublishRequest { term: term(own)?, id, call }
-        }
         kind::KEYS_READ => {
             let head = bytes.get(FRAME_HEAD_BYTES..KEYS_READ_HEAD_BYTES);
             let [own] = fields(head.ok_or(DecodeError::Truncated)?)?;
             Message::KeysRead { term: term(own)?, hashes: bytes.slice(KEYS_READ_HEAD_BYTES..) }
-        }
-        kind::PUBLISH_REPLY => {
-            let [leader, id, entry] = fields(body)?;
-            Message::PublishReply { term: leader_term(leader)?, id, index: index(entry)? }
         }
         kind::DURABLE_REQUEST => {
             let [own, id] = fields(body)?;

@@ -93,8 +93,6 @@ fn one_of_each() -> Vec<Message> {
             refusal: 1,
             durable: vec![(crate::NodeId(1), last), (crate::NodeId(3), LogIndex(0))],
         }),
-        Message::PublishRequest { term, id: 9, call: Bytes::from_static(b"call") },
-        Message::PublishReply { term, id: 9, index: LogIndex(13) },
         Message::KeysRead { term, hashes: Bytes::from_static(&[7; 8]) },
         Message::DurableRequest { term, id: 78 },
         Message::DurableReply { term, id: 78, last, last_term },
@@ -123,8 +121,6 @@ fn every_message_round_trips_and_prints_as_a_line() {
         "READ_INDEX_REPLY term=5 leader=2 id=77 index=12",
         "FORWARD term=5 from=2 first=7 writes=2",
         "FORWARD_REPORT term=5 leader=2 processed=7 last_index=12",
-        "PUBLISH_REQUEST term=5 from=2 id=9 bytes=4",
-        "PUBLISH_REPLY term=5 leader=2 id=9 index=13",
         "KEYS_READ term=5 from=2 reads=2",
         "DURABLE_REQUEST term=5 from=2 id=78",
         "DURABLE_REPLY term=5 from=2 id=78 last=12/4",
@@ -319,7 +315,7 @@ fn bit_flips_and_truncations_are_rejected() {
 
 fn any_message() -> impl Strategy<Value = Message> {
     let number = || 1..TERM_MAX;
-    (0..19_usize, number(), number(), number(), any::<bool>(), any::<u64>()).prop_map(
+    (0..17_usize, number(), number(), number(), any::<bool>(), any::<u64>()).prop_map(
         |(which, a, b, c, flag, id)| {
             let term = Term(a.max(c));
             let (last, last_term) = (LogIndex(b), Term(a.min(c)));
@@ -353,8 +349,6 @@ fn any_message() -> impl Strategy<Value = Message> {
                 12 => Message::DurableReply { term, id, last, last_term },
                 13 => Message::StateHashRequest { term, index: last },
                 14 => Message::Clock { term, wall_ms: id },
-                16 => Message::PublishRequest { term, id, call: b.to_le_bytes().to_vec().into() },
-                17 => Message::PublishReply { term, id, index: last },
                 15 => Message::StateHashReply { term, index: last, hash: id },
                 _ => Message::StateDiffers { term, index: last, hash: id, is_majority: flag },
             }

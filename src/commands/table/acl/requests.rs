@@ -77,7 +77,7 @@ impl User {
             }
             // Without a user's name, these run with all permissions.
             Ok(row)
-                if needs_user(row, true) && !self.is_unrestricted()
+                if needs_user(row) && !self.is_unrestricted()
                     || self.needs_filter(row, database) =>
             {
                 Err(Denial { reason: Reason::Command, object: row.name.as_bytes().into() })
@@ -107,21 +107,19 @@ impl User {
     }
 }
 
-/// Returns the request with its user named in each script and each change of an index, and
-/// `with_leases` in each lease command, so that every node applies the same permissions.
+/// Returns the request with its user named in each script, each change of an index and each
+/// lease command, so that every node applies the same permissions.
 /// With the user's `rules`, it is also named in each listing that must omit names.
 /// `None` when the request has no such command.
 pub fn in_name_of<'s>(
     user: &str,
     request: &Request<'_>,
-    with_leases: bool,
     rules: Option<&User>,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Request<'s>> {
     let needs_name = &|call: Call<'_>| {
         resolve(Args::new().load(call)).is_ok_and(|row| {
-            needs_user(row, with_leases)
-                || rules.is_some_and(|it| it.needs_filter(row, call.database()))
+            needs_user(row) || rules.is_some_and(|it| it.needs_filter(row, call.database()))
         })
     };
     scratch.clear();
@@ -146,10 +144,8 @@ pub fn in_name_of<'s>(
     }
 }
 
-fn needs_user(row: &CommandSpec, with_leases: bool) -> bool {
-    row.has(Flag::RunsScript)
-        || row.about.role == Role::DefinesIndex
-        || with_leases && needs_owner(row)
+fn needs_user(row: &CommandSpec) -> bool {
+    row.has(Flag::RunsScript) || row.about.role == Role::DefinesIndex || needs_owner(row)
 }
 
 /// Returns the arguments of a call, wrapped to run as `user`.

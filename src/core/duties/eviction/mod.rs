@@ -10,7 +10,6 @@ mod victims;
 use std::cmp::Reverse;
 
 use kvorum_commands::Record;
-use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::command::{Reason, Removal};
 use kvorum_protocol::limits::REPORTED_READS_MAX;
 use kvorum_protocol::peer::Message;
@@ -89,8 +88,8 @@ impl Evictor {
             replicated.exhausted_until = None;
         }
         replicated.limits.databases.settle(replicated.raft.log().applied());
-        if let Some((text, version)) = limits::next_record(replicated) {
-            return self.publish_limits(replicated, &text, version);
+        if let Some((text, _)) = limits::next_record(replicated) {
+            return self.publish_limits(replicated, &text);
         }
         let exceeded = self.exceeded_limit(replicated);
         if !replicated.state.store.limits.is_empty() && replicated.may_remove(self.last_entry) {
@@ -102,15 +101,10 @@ impl Evictor {
     }
 
     /// Writes new `--database-limits` to the log.
-    fn publish_limits(&mut self, replicated: &mut ReplicatedState, limits: &str, version: u16) {
+    fn publish_limits(&mut self, replicated: &mut ReplicatedState, limits: &str) {
         if replicated.may_remove(self.last_entry) {
             self.searched_at = replicated.raft.log().applied();
-            if replicated.need_version(|| version).is_ok() {
-                self.push(
-                    replicated,
-                    Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())),
-                );
-            }
+            self.push(replicated, Op::Call(Record::DatabaseLimits.call(limits, &mut Vec::new())));
         }
     }
 
@@ -154,9 +148,8 @@ impl Evictor {
             self.awaits_key_index = true;
             return;
         };
-        let is_evicting = removal.iter().next().is_some()
-            && replicated.need_version(|| COMMANDS).is_ok()
-            && self.push(replicated, Op::Remove(removal));
+        let is_evicting =
+            removal.iter().next().is_some() && self.push(replicated, Op::Remove(removal));
         let is_exhausted = !is_evicting && is_over_limit(replicated);
         replicated.exhausted_until =
             is_exhausted.then(|| replicated.raft.now().after(replicated.config.heartbeat));
@@ -192,7 +185,7 @@ impl Evictor {
     }
 
     /// Keeps the store's usage tracking in line with the settings, also after a snapshot has
-    /// replaced the store, and sends the collected reads to a leader that understands them.
+    /// replaced the store, and sends the collected reads to the leader.
     fn track_usage(&mut self, replicated: &mut ReplicatedState) {
         let others = replicated.gauges().unlisted_databases();
         let (state, mut databases) = (&mut replicated.state, [0; Measure::ALL.len()]);
@@ -208,13 +201,7 @@ impl Evictor {
         if databases == [0, 0] {
             return state.store.usage.stop();
         }
-        let leader = replicated.raft.leader().filter(|leader| {
-            *leader != replicated.config.id
-                && replicated
-                    .raft
-                    .version_of(*leader)
-                    .is_some_and(|it| Rules::of(it).shares_key_usage)
-        });
+        let leader = replicated.raft.leader().filter(|leader| *leader != replicated.config.id);
         match replicated.config.memory_share().or_else(|| self.estimate_memory(replicated)) {
             Some(max) => replicated.state.store.usage.track(databases, max, leader.is_some()),
             None => replicated.state.store.usage.stop(),

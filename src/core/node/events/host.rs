@@ -34,9 +34,8 @@ impl HostEvents<'_> {
     /// Checks the read lease, if this node has the setting, against clocks that were read after the
     /// requests of this turn.
     pub fn check_read_lease(self, now: &Now) {
-        let rules = self.0.state().metadata.rules();
         if let Some(lease) = self.0.replicated.raft.read_lease() {
-            lease.check(now, rules);
+            lease.check(now);
         }
     }
 }

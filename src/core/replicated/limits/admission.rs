@@ -9,7 +9,7 @@
 
 use kvorum_commands::{DatabaseLimit, MemoryNeed, has_database};
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
-use kvorum_protocol::cluster_version::{NEWEST, Rules};
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::{Command, NodeId, Request};
 use kvorum_state::store::Size;
 use kvorum_state::store::tier::{Pressure, Tier};
@@ -24,15 +24,13 @@ use crate::replicated::ReplicatedState;
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
 
-/// The origin of a write, which determines for what it can wait.
+/// The origin of a write, which determines how soon it waits for an eviction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
     /// A client of this node.
     Client,
     /// A follower's queue, in which it delays the writes of all clients.
     Queue,
-    /// A follower of an old release, which would not retry it.
-    Legacy,
 }
 
 /// Checks a write against the limits.
@@ -42,21 +40,20 @@ pub(crate) fn check_limits(
     sender: Sender,
     command: &Command<'_>,
 ) -> Verdict {
-    let may_wait = sender != Sender::Legacy;
     // The write may follow the reply to a deletion. The announcements pause, so that this wait ends
     // under any load.
-    if may_wait && !replicated.has_applied_all_answered() && may_be_refused(replicated, command) {
+    if !replicated.has_applied_all_answered() && may_be_refused(replicated, command) {
         replicated.announces_from = replicated.raft.now().after(replicated.config.election_timeout);
         return Err(cause_of_pending(replicated).into());
     }
     if !replicated.state.store.limits.is_empty() {
         databases::check(replicated, sender, command)?;
     }
-    check_gauge(replicated, Resource::Memory, may_wait, command)?;
+    check_gauge(replicated, Resource::Memory, command)?;
     if replicated.limits.is_near {
-        check_gauge(replicated, Resource::Floor, may_wait, command)?;
-        check_gauge(replicated, Resource::Disk, may_wait, command)?;
-        check_value_files(replicated, may_wait, command)?;
+        check_gauge(replicated, Resource::Floor, command)?;
+        check_gauge(replicated, Resource::Disk, command)?;
+        check_value_files(replicated, command)?;
     }
     Ok(())
 }
@@ -98,14 +95,13 @@ pub(crate) fn may_be_refused_by_leader(
 fn check_gauge(
     replicated: &mut ReplicatedState,
     resource: Resource,
-    may_wait: bool,
     command: &Command<'_>,
 ) -> Verdict {
     let gauges = replicated.gauges();
     let Some(gauge) = gauges.get(resource) else { return Ok(()) };
     let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    if may_wait && pending >= gauge.window() {
+    if pending >= gauge.window() {
         return Err(cause_of_pending(replicated).into());
     }
     let bytes = || command.encoded_len() as u64;
@@ -135,11 +131,7 @@ fn check_at_limit(
     can_evict: bool,
     command: &Command<'_>,
 ) -> Verdict {
-    let rules = Rules::of(replicated.versions().proposed());
-    let checks_scripts = match gauge.resource {
-        Resource::Floor if rules.checks_floor_on_apply => true,
-        _ => rules.checks_memory_on_apply && !gauge.is_exhausted(),
-    };
+    let checks_scripts = gauge.resource == Resource::Floor || !gauge.is_exhausted();
     let need = match can_evict {
         true => MemoryNeed::of(&command.op, NEWEST, None),
         false => need_of(replicated, command),
@@ -192,14 +184,10 @@ fn need_of(replicated: &ReplicatedState, command: &Command<'_>) -> MemoryNeed {
 
 /// Checks that the value files keep up with another write.
 #[inline]
-fn check_value_files(
-    replicated: &ReplicatedState,
-    may_wait: bool,
-    command: &Command<'_>,
-) -> Verdict {
+fn check_value_files(replicated: &ReplicatedState, command: &Command<'_>) -> Verdict {
     match replicated.tier_pressure() {
         None => Ok(()),
-        Some(Pressure::Lag) => Delay::ValueFiles.wait_if(may_wait),
+        Some(Pressure::Lag) => Err(Delay::ValueFiles.into()),
         Some(Pressure::DiskFull) if needs_no_memory(replicated, command) => Ok(()),
         Some(Pressure::DiskFull) => Err(Refusal::DiskFull.into()),
     }
@@ -218,23 +206,17 @@ pub(crate) fn needs_no_memory(replicated: &ReplicatedState, command: &Command<'_
 /// nodes agree on: the present size plus the leader's headroom.
 #[inline]
 pub(crate) fn batch_limit(replicated: &ReplicatedState) -> MemoryLimit {
-    let rules = Rules::of(replicated.versions().proposed());
     let (limit, resource) = match replicated.limits.disk {
-        _ if !rules.checks_memory_on_apply => return MemoryLimit::default(),
-        _ if replicated.gauges().are_checked() => {
-            limit_of_gauges(replicated, rules.checks_floor_on_apply)
-        }
+        _ if replicated.gauges().are_checked() => limit_of_gauges(replicated),
         // Copies can reach even a distant limit within one batch.
         Some(max) => (MemoryLimit::new(max, WhenFull::Refuse), Resource::Disk),
         None => return MemoryLimit::default(),
     };
-    // The batch that raises the cluster version may also have entries of the former one.
-    let may_name = replicated.state.metadata.rules().names_reached_limit;
-    if resource == Resource::Disk && may_name { limit.for_disk() } else { limit }
+    if resource == Resource::Disk { limit.for_disk() } else { limit }
 }
 
 /// Returns the limits, and the resource that sets the one for all data.
-fn limit_of_gauges(replicated: &ReplicatedState, has_floor: bool) -> (MemoryLimit, Resource) {
+fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let (gauges, databases) = (replicated.gauges(), &replicated.state.store.databases);
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
@@ -252,7 +234,7 @@ fn limit_of_gauges(replicated: &ReplicatedState, has_floor: bool) -> (MemoryLimi
                 data_max = limit;
                 resource = gauge.resource;
             }
-        } else if has_floor {
+        } else {
             // New data is assumed to need as much memory for its size as the present data.
             let size = databases.size(Size::Floor);
             let factor = used.div_ceil(size.max(1)).clamp(1, FLOOR_FACTOR_MAX);
@@ -260,8 +242,6 @@ fn limit_of_gauges(replicated: &ReplicatedState, has_floor: bool) -> (MemoryLimi
                 Some(headroom) => (headroom / factor).saturating_add(size + 2 * gauge.margin()),
                 None => size.saturating_sub(used - bound),
             });
-        } else if gauges.refuses(gauge) {
-            data_max = 0;
         }
     }
     let is_unlogged = |(number, _)| replicated.state.store.limits.get(number).is_none();

@@ -182,7 +182,6 @@ impl ReplicatedState {
         // A full log keeps its space for deletions.
         if *stage == Stage::Loaded
             && bytes.abs_diff(former) > RECORDED_CHANGE_BYTES_MIN.max(former / RECORDED_PART)
-            && self.state.metadata.rules().records_index_bytes
             && !self.raft.is_transferring()
             && !self.raft.log().capacity().is_last()
         {

@@ -300,8 +300,7 @@ impl Gauges<'_> {
     /// Returns the reason why the last entry was refused while it was applied.
     #[cold]
     pub(crate) fn refusal(self) -> Refusal {
-        let state = &self.0.state;
-        match state.store.reached_limit().filter(|_| state.metadata.rules().names_reached_limit) {
+        match self.0.state.store.reached_limit() {
             Some(DataLimit::Memory) => Refusal::MemoryLimit,
             Some(DataLimit::Floor) => Refusal::ResidentLimit,
             Some(DataLimit::Disk) => admission::disk_refusal(self.0),

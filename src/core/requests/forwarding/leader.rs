@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use kvorum_commands::pause::ends_pause;
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::limits::{FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
@@ -156,14 +155,7 @@ impl Origins {
                             origin.last_index =
                                 origin.last_index.max(replicated.raft.log().applied());
                         }
-                        let rules = Rules::of(replicated.versions().proposed());
                         let refusal = match refusal {
-                            Refusal::ResidentLimit if !rules.reports_resident_limit => {
-                                Refusal::MemoryLimit
-                            }
-                            Refusal::LargerThanDisk if !rules.reports_large_writes => {
-                                Refusal::DiskFull
-                            }
                             // The member finds that cause in the voters' conditions.
                             Refusal::NoInodes => Refusal::DiskFull,
                             other => other,

@@ -214,7 +214,7 @@ impl Forwarding {
                 last_entry_up_to(replicated, context.after) <= replicated.applied()
                     && !replicated.is_midway()
             }
-            false => !replicated.may_hold_requests() && !waits_while_joining(replicated, quorum),
+            false => !replicated.forwards_writes() && !waits_while_joining(replicated, quorum),
         };
         if is_ordinary && after.is_none() {
             return None;

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use kvorum_commands::cluster_version_of;
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
-use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Term};
+use kvorum_protocol::{Command, LogIndex, NodeId, Quorum, SessionSequence, Term};
 use kvorum_state::apply::Entry;
 use kvorum_state::outcome::ApplyResult;
 
@@ -55,12 +54,6 @@ struct Write {
     position: u64,
     /// Whether it is sent again if its entry is lost.
     is_resent: bool,
-}
-
-impl Write {
-    fn split(&self) -> (Option<Principal<'_>>, &[u8]) {
-        Principal::split(&self.command).expect("this node has encoded it")
-    }
 }
 
 /// The writes in order of arrival. The first `sent` of them were sent in `term`.
@@ -302,12 +295,6 @@ impl Forwarding {
         if !(Command { session, ..*command }).fits_in_entry() {
             return WriteOutcome::Refused(Refusal::RequestTooLarge);
         }
-        // An older leader would close the connection at such a frame.
-        if matches!(command.op, Op::Transaction(transaction) if transaction.is_large())
-            && !replicated.versions().supports(RELEASE_0_1_3)
-        {
-            return WriteOutcome::Refused(Refusal::OldMembers);
-        }
         // An older leader would log the command, and every node would find it unknown.
         if replicated.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
             return WriteOutcome::Refused(Refusal::OldMembers);
@@ -379,14 +366,6 @@ impl Forwarding {
     /// Transmits the sent writes from place `from` in the queue on.
     fn transmit(&self, replicated: &mut ReplicatedState, leader: NodeId, mut from: usize) {
         let (term, origin) = (replicated.raft.term(), self.origin);
-        let takes_principals = replicated
-            .raft
-            .version_of(leader)
-            .is_some_and(|it| Rules::of(it).checks_forwarded_users);
-        let encode = |write: &Write| match takes_principals {
-            true => write.command.clone(),
-            false => write.command.slice_ref(write.split().1),
-        };
         while from < self.writes.sent {
             let writes = &self.writes;
             let mut bytes = 0;
@@ -395,7 +374,7 @@ impl Forwarding {
                 bytes += size_of::<u32>() + write.command.len();
                 fits
             });
-            let commands: Vec<Bytes> = some.map(encode).collect();
+            let commands: Vec<Bytes> = some.map(|write| write.command.clone()).collect();
             let first = writes.queue[from].position;
             from += commands.len();
             replicated
@@ -558,10 +537,6 @@ impl Forwarding {
         while self.writes.first_position().is_some_and(|it| it < position) {
             let Some(to) = self.writes.remove(0).to else { continue };
             let refusal = match self.report.as_ref().map(|it| refusal_of(it.refusal)) {
-                // If only forwarding needs a newer version, the leader takes the write itself.
-                Some(Refusal::OldMembers) if !replicated.state.metadata.rules().forwards_writes => {
-                    replicated.raft.election().not_leader()
-                }
                 Some(Refusal::DiskFull) => disk_refusal(replicated),
                 refusal => refusal.unwrap_or(Refusal::Busy),
             };
@@ -596,12 +571,7 @@ impl Requests {
     }
 }
 
-/// Returns the leader, if it is another node that understands forwarded writes.
+/// Returns the leader, if it is another node.
 pub(super) fn forwarding_leader(replicated: &ReplicatedState) -> Option<NodeId> {
-    let leader = replicated.raft.leader().filter(|leader| *leader != replicated.config.id)?;
-    replicated
-        .raft
-        .version_of(leader)
-        .is_some_and(|it| Rules::of(it).forwards_writes)
-        .then_some(leader)
+    replicated.raft.leader().filter(|leader| *leader != replicated.config.id)
 }

@@ -9,7 +9,6 @@ use kvorum_commands::AuditClass;
 use kvorum_commands::acl::{Denial, Reason};
 use kvorum_consul::{Action, Context, Request, Response, Route, Settings, Waits};
 use kvorum_core::Instant;
-use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::{Command, Op};
 
 use super::cache::Cache;
@@ -69,7 +68,6 @@ impl Scope<'_, '_, '_> {
             rules: self.access.rules().filter(|_| self.access.is_restricted),
             settings: &self.shared.settings,
             state: node.state(),
-            is_extended: node.replicated().versions().supports(RELEASE_0_1_4),
             members: node.members(),
             leader: node.leader(),
             random: rand::random,

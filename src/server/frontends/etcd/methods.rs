@@ -124,14 +124,6 @@ impl Method {
         matches!(self, Method::Watch | Method::LeaseKeepAlive)
     }
 
-    /// Whether it describes the member, and so works without the keyspace.
-    pub fn describes_member(self) -> bool {
-        matches!(
-            self,
-            Method::MemberList | Method::Status | Method::HealthCheck | Method::HealthWatch
-        )
-    }
-
     /// Whether a call may last indefinitely.
     pub fn is_long(self) -> bool {
         self.streams() || matches!(self, Method::Lock | Method::Campaign)
@@ -140,7 +132,15 @@ impl Method {
     /// Whether a client may call it without credentials. Clients need the members and the version
     /// before they authenticate.
     pub fn is_public(self) -> bool {
-        self.describes_member() || matches!(self, Method::Authenticate | Method::AuthStatus)
+        matches!(
+            self,
+            Method::MemberList
+                | Method::Status
+                | Method::HealthCheck
+                | Method::HealthWatch
+                | Method::Authenticate
+                | Method::AuthStatus
+        )
     }
 }
 

@@ -32,15 +32,8 @@ impl Status {
     /// The keyspace does not exist yet.
     pub const OLD_MEMBERS: Status = Status::fixed(
         Code::Unavailable,
-        "kvorum: the etcd API needs cluster version 7; upgrade all members, or remove members \
-         that no longer exist",
-    );
-
-    /// The call needs entries that an older release cannot apply.
-    pub const NEEDS_VERSION_9: Status = Status::fixed(
-        Code::FailedPrecondition,
-        "kvorum: this call needs cluster version 9; upgrade all members, and remove \
-         --hold-cluster-version",
+        "kvorum: this call needs a newer cluster version; upgrade all members, or remove \
+         members that no longer exist",
     );
 
     /// The credentials of a long call are no longer valid. Clients reopen it after this code.

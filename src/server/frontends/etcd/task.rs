@@ -8,7 +8,6 @@ use kvorum_core::{Authentication, Instant, Principal, Refusal};
 use kvorum_etcd::limits::Limits;
 use kvorum_etcd::messages::ResponseHeader;
 use kvorum_etcd::{Error, View, Write, decode_reply};
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 
 use super::calls::check_write;
@@ -171,16 +170,6 @@ impl Context<'_, '_> {
         Ok(Some(self.channel.encoding.decode(bytes, self.shared.limits)?))
     }
 
-    /// Returns the rules of the cluster version.
-    pub fn rules(&self) -> Rules {
-        self.host.node().state().metadata.rules()
-    }
-
-    /// Returns the limits of a write.
-    pub fn limits(&self) -> Limits {
-        self.shared.limits.in_version(self.host.node().state().metadata.version)
-    }
-
     /// Keeps the history from a revision on, for a watcher that has been added.
     pub fn retain_from(&mut self, revision: i64) {
         self.shared.retained_from = self.shared.retained_from.min(revision);
@@ -296,10 +285,7 @@ impl Submission {
     /// # Errors
     /// The write is invalid.
     pub fn new(context: &Context<'_, '_>, write: Write) -> Result<Submission, Status> {
-        if let Err(error) = write.check(context.limits()) {
-            let is_held_back = write.check(context.shared.limits).is_ok();
-            return Err(if is_held_back { Status::NEEDS_VERSION_9 } else { error.into() });
-        }
+        write.check(context.shared.limits)?;
         Ok(Submission { write, admitted_for: None, admission_deadline: None })
     }
 

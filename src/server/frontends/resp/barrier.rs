@@ -11,7 +11,7 @@ use kvorum_commands::{
 use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Args, Arguments, Shape, encode, encode_bulk};
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
-use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
+use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 use kvorum_state::settings::{FOUNDING_ENTRY, group_limit};
 
 use super::RespFrontend;
@@ -28,7 +28,7 @@ use crate::shards;
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
 
-const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
+const NOT_MEMBER: &[u8] = b"-ERR this node is no longer a member, so it cannot pass the \
     request on; send it to the leader\r\n";
 
 const LIMIT_IN_TRANSACTION: &[u8] = b"-ERR a limit of several nodes needs a log entry of its own; \
@@ -205,7 +205,7 @@ impl RespFrontend {
             After::RequestTransfer => {
                 if !request_transfer(&mut turn.recorder().0, &client.access) {
                     out.truncate(start);
-                    out.extend_from_slice(OLD_MEMBERS);
+                    out.extend_from_slice(NOT_MEMBER);
                 }
                 Ok(())
             }
@@ -332,16 +332,12 @@ fn confirms_subscriptions(args: Arguments<'_>) -> bool {
 fn lacks_group_limits(turn: &TurnContext<'_>) -> bool {
     !turn.node.raft().membership().is_alone()
         && turn.node.applied() >= FOUNDING_ENTRY
-        && !turn.node.replicated().versions().supports(cluster_version::RELEASE_0_1_6)
+        && !turn.node.replicated().versions().replicates_limits()
 }
 
-/// Whether a setting goes through the log. While a member runs an older release,
-/// `notify-keyspace-events` remains a setting of each node.
+/// Whether a setting goes through the log.
 fn needs_entry(setting: &Setting, turn: &TurnContext<'_>) -> bool {
     match setting {
-        Setting::Notices(_) => {
-            turn.node.replicated().versions().supports(cluster_version::HARDENED)
-        }
         // A stored limit would replace a local one at the next start.
         _ if setting.is_limit() => {
             !turn.node.raft().membership().is_alone()

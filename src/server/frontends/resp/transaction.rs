@@ -6,7 +6,6 @@
 
 use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand, TransactionLimits};
 use kvorum_core::ReplyTo;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, encode};
 use kvorum_protocol::{LogIndex, Request, Response};
@@ -91,7 +90,6 @@ impl RespFrontend {
             memory_bytes: shared
                 .max(limits.request_bytes_max())
                 .min(own.max(limits.ordinary().request_bytes_max())),
-            has_old_members: !turn.node.replicated().versions().supports(RELEASE_0_1_3),
         });
     }
 

@@ -40,7 +40,6 @@ impl Writer {
     pub fn set_budget(&mut self, budget: LogBudget) {
         self.budgeted_bytes_max = budget.segment_bytes_max.min(self.configured_bytes_max);
         self.config.segment_bytes_max = self.config.segment_bytes_max.min(self.budgeted_bytes_max);
-        self.drops_truncated = budget.drops_truncated;
         self.spares.replaces_oversized = budget.replaces_oversized;
         self.spares.use_reserve(budget.reserve);
         self.spares.kept_bytes_max = budget.recycle_bytes_max.min(self.config.recycle_bytes_max);

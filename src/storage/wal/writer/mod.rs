@@ -53,8 +53,6 @@ pub struct Writer {
     released: LogIndex,
     /// The last record that has truncated entries of sealed segments.
     truncation: Lsn,
-    /// See [`LogBudget::drops_truncated`](super::LogBudget::drops_truncated).
-    drops_truncated: bool,
     /// Whether the active segment takes no more records, because the next one may have a header.
     is_rolling: bool,
     /// `Some` if the writes go to the page cache.
@@ -153,7 +151,6 @@ impl Writer {
             sealed,
             released: LogIndex(0),
             truncation: Lsn(0),
-            drops_truncated: false,
             is_rolling: false,
             buffered: None,
             buffer: AlignedBuffer::new(),
@@ -440,7 +437,7 @@ impl Writer {
         // After a power failure, the log may end in the segment before an early one.
         let kept = usize::from(self.active.awaits_first_sync());
         // Recovery can do without truncated entries only if it finds their truncation.
-        let drops_truncated = self.drops_truncated && self.truncation <= self.durable;
+        let drops_truncated = self.truncation <= self.durable;
         while self.sealed.len() > kept
             && let Some(oldest) = self.sealed.pop_covered(index, drops_truncated)
         {

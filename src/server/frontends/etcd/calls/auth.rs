@@ -12,7 +12,6 @@ use kvorum_etcd::messages::{
     RevokePermissionRequest, RoleRequest, RolesResponse, UserRequest, UserRoleRequest,
     UsersResponse,
 };
-use kvorum_protocol::cluster_version::RELEASE_0_1_4;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 
@@ -89,16 +88,6 @@ pub fn status(context: &mut Context<'_, '_>) -> Advanced {
     }))
 }
 
-fn check_version(host: &Host<'_>) -> Result<(), Status> {
-    if host.node().replicated().versions().supports(RELEASE_0_1_4) {
-        return Ok(());
-    }
-    Err(Status::refused(
-        "this needs cluster version 10; until then, `kvorum user set default off` or `on` closes \
-         or opens all ports",
-    ))
-}
-
 pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
     // As in etcd, any client may end the open access.
     let check = |context: &mut Context<'_, '_>| match context.host.users().is_etcd_open() {
@@ -112,7 +101,6 @@ pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
         if !has_role(user(host, ROOT_USER).map_err(|_| Error::RootUserNotFound)?, ROOT_ROLE) {
             return Err(Error::RootRoleNotFound.into());
         }
-        check_version(host)?;
         if host.users().allows_anonymous() {
             log::warn!(
                 "etcd clients and administrators must now authenticate; to close the Redis keys \
@@ -134,7 +122,7 @@ pub fn disable(context: &mut Context<'_, '_>) -> Advanced {
         Ok(match users.allows_anonymous() {
             _ if users.is_etcd_open() => Words::new(),
             true => set_user(DEFAULT, ["resetetcd", "etcd~*"]),
-            false => check_version(host).map(|()| set_user(DEFAULT, ["etcdnologin"]))?,
+            false => set_user(DEFAULT, ["etcdnologin"]),
         })
     })
 }
@@ -386,9 +374,6 @@ impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
             self.planned_for = None;
         }
         (self.check)(context)?;
-        if !context.rules().administers_etcd {
-            return Err(Status::refused("before cluster version 9, use `kvorum user`"));
-        }
         let words = (self.plan)(context.host)?;
         if words.is_empty() {
             return context.respond(EmptyResponse::default());

@@ -89,9 +89,6 @@ impl Changing {
             ChangeError::IsVoter(_) => Error::MemberNotLearner.into(),
             other => Status::refused(other),
         })?;
-        if !context.rules().administers_etcd {
-            return Err(Status::refused("before cluster version 9, use `kvorum member`"));
-        }
         let access = context.caller.share()?;
         let submit = |queue: &mut Queue, host: &mut Host<'_>, call| {
             queue.command(host, call, |host, tag| {

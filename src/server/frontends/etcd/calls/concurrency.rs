@@ -10,12 +10,11 @@ use bytes::Bytes;
 use kvorum_commands::acl::EtcdUse;
 use kvorum_core::Instant;
 use kvorum_etcd::messages::{
-    CampaignRequest, CampaignResponse, Candidacy, Compare, CompareResult, CompareTarget,
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LockRequest, LockResponse, Operand, Operation,
-    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, RequestOp, ResignRequest,
-    ResignResponse, ResponseHeader, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest,
-    UnlockResponse,
+    CampaignRequest, CampaignResponse, Candidacy, Compare, CompareTarget, DeleteRangeRequest,
+    DeleteRangeResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LockRequest, LockResponse, Operand, Operation, ProclaimRequest,
+    ProclaimResponse, PutRequest, RangeRequest, RequestOp, ResignRequest, ResignResponse,
+    ResponseHeader, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest, UnlockResponse,
 };
 use kvorum_etcd::{Code, Error, Scan, View, Write};
 
@@ -140,16 +139,15 @@ fn compete(
 struct Candidate {
     /// Its `rev` is 0 until the key is written.
     own: LeaderKey,
-    /// The write that undoes the call's entry.
-    withdrawal: Option<Write>,
+    /// The candidacy to withdraw if the call is abandoned.
+    withdrawal: Option<Candidacy>,
     is_campaign: bool,
     state: State,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a candidate is in a box already")]
 enum State {
-    /// Before cluster version 9, with the transaction, whose entry does not count the call.
-    Entering(Submission, Option<TxnRequest>),
+    Entering(Submission),
     /// It looks for the key before its own.
     Searching(Option<Lookup>),
     Waiting(Rc<Watcher>),
@@ -158,14 +156,6 @@ enum State {
     Confirming,
     /// The barrier has failed, and is repeated at this time.
     Retrying(Instant),
-}
-
-impl State {
-    fn entering(context: &Context<'_, '_>, txn: TxnRequest) -> Result<State, Status> {
-        let uncounted = (!context.rules().counts_etcd_locks).then(|| txn.clone());
-        let write = if uncounted.is_some() { Write::Txn(txn) } else { Write::Enter(txn) };
-        Ok(State::Entering(Submission::new(context, write)?, uncounted))
-    }
 }
 
 impl Candidate {
@@ -185,7 +175,7 @@ impl Candidate {
         let read = RequestOp { request: Some(Operation::Range(without_value(&key))) };
         txn.success.push(read.clone());
         txn.failure.push(read);
-        let state = State::entering(context, txn)?;
+        let state = State::Entering(Submission::new(context, Write::Enter(txn))?);
         let (own, is_campaign) = (LeaderKey { name, key, rev: 0, lease }, value.is_some());
         Ok(Step::Continue(Box::new(Candidate { own, withdrawal: None, is_campaign, state })))
     }
@@ -203,26 +193,14 @@ impl Candidate {
 
     fn step(&mut self, context: &mut Context<'_, '_>) -> Result<Option<Step>, Status> {
         match &mut self.state {
-            State::Entering(submission, uncounted) => {
+            State::Entering(submission) => {
                 let response: TxnResponse = match submission.poll(context).map_err(without_code)? {
                     Ok(response) => response,
                     Err(step) => return Ok(Some(step)),
                 };
-                // The version has risen meanwhile, so a withdrawal of the key may be on its way.
-                if let Some(txn) =
-                    uncounted.take_if(|_| !response.succeeded && context.rules().counts_etcd_locks)
-                {
-                    self.state = State::entering(context, txn)?;
-                    return Ok(None);
-                }
                 let candidacy = response.candidacy().ok_or(Error::SessionExpired)?;
                 self.own.rev = candidacy.create_revision;
-                self.withdrawal = match uncounted.is_none() {
-                    true => Some(Write::Withdraw(candidacy)),
-                    false => {
-                        response.succeeded.then(|| delete_unless_first(&self.own.name, &candidacy))
-                    }
-                };
+                self.withdrawal = Some(candidacy);
                 context.channel.hold(2 * self.own.key.len());
             }
             State::Waiting(watcher) if !watcher.is_behind() => return Ok(Some(Step::Wait)),
@@ -317,30 +295,10 @@ impl Task for Candidate {
             shared.watches.remove(watcher);
         }
         let keeps_key = shared.is_draining;
-        match self.withdrawal.take() {
-            Some(Write::Withdraw(candidacy)) => {
-                shared.queue.clean_up(Write::Withdraw(Candidacy { keeps_key, ..candidacy }));
-            }
-            Some(write) if !keeps_key => shared.queue.clean_up(write),
-            _ => {}
+        if let Some(candidacy) = self.withdrawal.take() {
+            shared.queue.clean_up(Write::Withdraw(Candidacy { keeps_key, ..candidacy }));
         }
     }
-}
-
-/// Returns the write that withdraws a key before cluster version 9. That cannot tell whether a
-/// repetition of the call has won, so it keeps the key of the first candidate.
-fn delete_unless_first(name: &[u8], Candidacy { key, create_revision, .. }: &Candidacy) -> Write {
-    let all = Candidates::of(name);
-    let is_first = Compare {
-        key: all.start,
-        range_end: all.end,
-        target: CompareTarget::Create.into(),
-        result: CompareResult::Greater.into(),
-        operand: Some(Operand::CreateRevision(create_revision - 1)),
-    };
-    let delete = if_created(key, *create_revision, Operation::DeleteRange(delete(key)));
-    let failure = vec![RequestOp { request: Some(Operation::Txn(delete)) }];
-    Write::Txn(TxnRequest { compare: vec![is_first], success: Vec::new(), failure })
 }
 
 pub fn unlock(context: &mut Context<'_, '_>, request: UnlockRequest) -> Advanced {

@@ -5,7 +5,7 @@ use http::StatusCode;
 use kvorum_etcd::Code;
 use kvorum_etcd::messages::{HealthCheckRequest, HealthCheckResponse};
 
-use super::{VERSION, has_old_members};
+use super::VERSION;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task};
 use crate::frontends::etcd::wire::{Channel, JSON, Probe, TEXT};
@@ -24,7 +24,7 @@ fn fault(host: &Host<'_>, probe: Probe) -> Option<&'static str> {
         _ if probe.needs_space && host.full_members().next().is_some() => Some("ALARM NOSPACE"),
         _ if !probe.reads => None,
         Some(view) if view.require_complete().is_err() => Some("an import is unfinished"),
-        Some(_) if node.leader().is_some() && !has_old_members(node) => None,
+        Some(_) if node.leader().is_some() => None,
         _ => Some(NO_READ),
     }
 }

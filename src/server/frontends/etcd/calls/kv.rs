@@ -150,7 +150,7 @@ pub fn import(context: &mut Context<'_, '_>, request: ImportRequest) -> Advanced
 
 /// Reports the limits that an import must respect.
 pub fn limits(context: &mut Context<'_, '_>) -> Advanced {
-    let limits = context.limits();
+    let limits = context.shared.limits;
     context.respond(LimitsResponse {
         header: None,
         request_bytes_max: limits.request_bytes as u64,

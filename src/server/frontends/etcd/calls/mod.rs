@@ -13,9 +13,7 @@ mod range;
 
 use bytes::Bytes;
 use http::StatusCode;
-use kvorum_core::Node;
 use kvorum_etcd::Code;
-use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::shards::ROOT;
 
 use super::limits::REQUEST_TIMEOUT;
@@ -51,16 +49,7 @@ pub fn begin(
     None
 }
 
-/// Whether a member is known to run a release without the etcd keyspace.
-fn has_old_members(node: &Node) -> bool {
-    !node.state().metadata.rules().has_etcd
-        && node.replicated().versions().oldest_members(ETCD).any(|(_, known)| known.is_some())
-}
-
 fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
-    if !method.describes_member() && has_old_members(context.host.node()) {
-        return Err(Status::OLD_MEMBERS);
-    }
     let is_probe = matches!(method, Method::HealthCheck | Method::HealthWatch);
     if !is_probe && context.host.node().store().slots.record().is_some_and(|it| it.map.own != ROOT)
     {

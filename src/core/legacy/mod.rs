@@ -1,3 +1,0 @@
-//! Code that serves only older releases.
-
-pub(crate) mod forwards;
