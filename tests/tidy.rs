@@ -366,7 +366,7 @@ fn a_service_uses_only_the_service_interface() {
 fn cluster_versions_are_compared_in_one_file() {
     const OWNER: &str = "protocol/src/cluster_version.rs";
     /// The code that negotiates and raises the version.
-    const UPGRADES: [&str; 3] = ["/versions.rs", "/version_upgrade.rs", "/stored_version.rs"];
+    const UPGRADES: [&str; 3] = ["/versions.rs", "/peer/handshake.rs", "/stored_version.rs"];
     let (sources, mut breaches) = (sources(), Vec::new());
     let owner = sources.iter().find(|source| source.path == OWNER).unwrap();
     let constants =
@@ -386,7 +386,7 @@ fn cluster_versions_are_compared_in_one_file() {
             }
         }
     }
-    report("test a field of `Rules` instead", &breaches);
+    report("test a field of `Rules`, or ask `Versions`", &breaches);
 }
 
 #[test]

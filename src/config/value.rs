@@ -43,11 +43,12 @@ pub(super) fn number(word: &str, max: u64) -> Result<u64, String> {
 }
 
 pub(super) fn held_version(word: &str) -> Result<Option<u16>, String> {
+    let versions = ACCEPTED_MIN..=NEWEST;
     match word.parse() {
-        Ok(version @ ACCEPTED_MIN..=NEWEST) => Ok(Some(version)),
+        Ok(version) if versions.contains(&version) => Ok(Some(version)),
         _ if word == "none" => Ok(None),
         _ => {
-            let releases = RELEASES.iter().filter(|(_, it)| *it >= ACCEPTED_MIN);
+            let releases = RELEASES.iter().filter(|(_, it)| versions.contains(it));
             let releases = releases.map(|(release, it)| format!("{it} for {release}"));
             let releases = releases.collect::<Vec<_>>().join(", ");
             Err(format!("'none' or a cluster version from {ACCEPTED_MIN} to {NEWEST}: {releases}"))

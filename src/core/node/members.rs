@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{Change, Command, LogIndex, MemberList, Op, Term};
 
 use crate::node::Node;
@@ -16,7 +17,9 @@ impl Node {
         let (id, list) = (self.replicated.config.id, self.replicated.config.members.clone());
         assert!(list.get(id).is_some(), "node {id} is not a member");
         assert_eq!(self.replicated.raft.term(), Term(0), "an empty log knows no term");
-        self.append_members(&Now::default(), list);
+        // The limits of the nodes may differ.
+        self.replicated.raft.append_members(&Now::default(), MemoryLimit::default(), list);
+        self.follow_raft();
     }
 
     /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,

@@ -12,6 +12,7 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{LogIndex, Read};
 use kvorum_state::State;
+use kvorum_state::settings::FOUNDING_ENTRY;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::output::ReplyTo;
@@ -115,11 +116,12 @@ fn entry_for_time(replicated: &mut ReplicatedState, sees_expired: bool) -> Optio
 }
 
 /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
-/// wait for these, and their TTLs are not known in advance.
+/// wait for these, and their TTLs are not known in advance. A new cluster has no earlier leaders.
 #[inline]
 fn has_unapplied_entries(replicated: &ReplicatedState) -> bool {
     let RaftRole::Leader { first_index } = replicated.raft.election().role() else { return false };
-    replicated.is_between_slices() || replicated.raft.log().applied().next() < first_index
+    replicated.is_between_slices()
+        || first_index > FOUNDING_ENTRY && replicated.raft.log().applied().next() < first_index
 }
 
 /// Returns an entry whose log time will be at least the current time: the last one of the open
