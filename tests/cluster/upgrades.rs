@@ -381,10 +381,15 @@ mod previous_release {
         fn a_new_follower_serves_under_an_old_leader_at_an_old_version() {
             let Some(old) = program("kvorum-0.1.5", "kvorum") else { return };
             for version in [1, 8, 10] {
-                let mut cluster = left_at(version, &old, &["--resident-max=16mb"]);
+                let mut cluster = left_at(version, &old, &["--spill-everything=true"]);
                 restart(&mut cluster, 2, &[]);
                 assert_eq!(ask(&cluster, 1, "SET k w"), "+OK");
                 assert_eq!(ask(&cluster, 2, "GET k"), "$1 w");
+                assert_eq!(ask(&cluster, 1, &format!("SET cold {}", "x".repeat(64_000))), "+OK");
+                until("the value is cold", || {
+                    let info = ask(&cluster, 2, "INFO tiering");
+                    (!info.contains("value_file_written_bytes:0")).then_some(())
+                });
                 assert!(cluster.text(2).ask("SNAPSHOT").starts_with("SNAPSHOT index="));
                 await_version(&cluster, version);
                 let mut files =

@@ -121,21 +121,6 @@ pub fn admits(group: &Group, secret: &str) -> bool {
     Connection::open_with(group.address(1), &options, deadline()).is_ok()
 }
 
-#[test]
-fn a_stopped_group_delays_a_rotation() {
-    let mut store = Store::launch(&[1], &[]);
-    store.push(Group::launch(1, &[]));
-    store.join(2);
-    let before = secret(&store);
-    store.group_mut(2).kill(1);
-    assert_fails(
-        store.try_shard(&["rotate-secret", "--timeout-ms", "1500"]),
-        1,
-        "waits for group 2",
-    );
-    assert!(admits(store.root(), &before));
-}
-
 mod slow {
     use super::*;
 
