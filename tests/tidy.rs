@@ -120,6 +120,41 @@ const UNSAFE: [&str; 22] = [
     "tests/allocations/counting.rs",
 ];
 
+/// The only code that may use the `Rules` of a cluster version.
+const USES_RULES: [&str; 18] = [
+    // The state machine, and two callers that pass rules to its functions.
+    "protocol/src/cluster_version.rs",
+    "src/collections/",
+    "src/commands/",
+    "src/etcd/",
+    "src/json/",
+    "src/scripting/",
+    "src/search/",
+    "src/state/",
+    "src/consul/api/agent.rs",
+    "src/formats/rdb.rs",
+    // Stored data, which can be of any cluster version.
+    "src/cli/shard/rebuild/plan.rs",
+    "src/core/rebuild.rs",
+    "src/core/recovery.rs",
+    "src/replica/snapshots/incremental.rs",
+    "src/storage/snapshot/",
+    "src/storage/wal/guard.rs",
+    // The raising of the version, and the upgrade from the previous release.
+    "src/core/replicated/versions.rs",
+    "src/core/raft/clock.rs",
+];
+
+/// Code that still uses them for old tools, or for the limits of release 0.1.4.
+const STILL_USES_RULES: [&str; 6] = [
+    "src/core/duties/eviction/limits.rs",
+    "src/core/node/health.rs",
+    "src/loader/",
+    "src/machine/connection.rs",
+    "src/migrate/",
+    "src/server/request/backups.rs",
+];
+
 /// A file is one concept. Its unit tests do not count.
 const FILE_LINES_MAX: usize = 1000;
 
@@ -257,6 +292,21 @@ fn storage_starts_no_thread_and_reads_no_clock() {
 }
 
 #[test]
+fn only_the_state_machine_and_stored_data_depend_on_version_rules() {
+    let uses_rules = |source: &Source| {
+        let code = source.joined_code();
+        words(&code).any(|word| word == "Rules")
+            || code.replace(' ', "").contains("metadata.rules()")
+    };
+    let is_allowed = |source: &Source| {
+        USES_RULES.iter().chain(&STILL_USES_RULES).any(|path| source.path.starts_with(path))
+    };
+    let product = sources().into_iter().filter(|it| it.in_crate().is_some());
+    let breaches = product.filter(|it| uses_rules(it) && !is_allowed(it)).map(|it| it.path);
+    report("ask `Versions` in core/replicated/versions.rs", &Vec::from_iter(breaches));
+}
+
+#[test]
 fn raft_imports_nothing_from_the_state_machine() {
     let names = ["kvorum_state", "kvorum_commands", "kvorum_etcd", "crate::state", "crate::etcd"];
     report("Raft can be read and tested alone", &naming(&["src/core/raft/"], &names));
@@ -328,7 +378,7 @@ fn a_service_uses_only_the_service_interface() {
 fn cluster_versions_are_compared_in_one_file() {
     const OWNER: &str = "protocol/src/cluster_version.rs";
     /// The code that negotiates and raises the version.
-    const UPGRADES: [&str; 3] = ["/versions.rs", "/version_upgrade.rs", "/stored_version.rs"];
+    const UPGRADES: [&str; 3] = ["/versions.rs", "/peer/handshake.rs", "/stored_version.rs"];
     let (sources, mut breaches) = (sources(), Vec::new());
     let owner = sources.iter().find(|source| source.path == OWNER).unwrap();
     let constants =
@@ -348,7 +398,7 @@ fn cluster_versions_are_compared_in_one_file() {
             }
         }
     }
-    report("test a field of `Rules` instead", &breaches);
+    report("test a field of `Rules`, or ask `Versions`", &breaches);
 }
 
 #[test]

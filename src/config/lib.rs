@@ -24,7 +24,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvorum_commands::{DatabaseLimits, EvictionPolicy};
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{
     LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX,
 };
@@ -354,14 +353,7 @@ impl Config {
             is_anonymous => Ok(is_anonymous),
         };
         let held = given(raw, "hold_cluster_version", value::held_version)?.flatten();
-        let database_limits = |word: &str| match word.parse::<DatabaseLimits>()? {
-            all if !all.is_empty()
-                && held.is_some_and(|it| !Rules::of(it).isolates_applications) =>
-            {
-                Err("possible below cluster version 10; remove --hold-cluster-version".into())
-            }
-            all => Ok(all),
-        };
+        let database_limits = |word: &str| Ok(word.parse::<DatabaseLimits>()?);
         let resident_max =
             |word: &str| (word != "none").then(|| value::resident_max(word)).transpose();
 

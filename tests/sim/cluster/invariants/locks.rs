@@ -103,7 +103,9 @@ impl Locks {
             if let Some(since) = removed.paused_since() {
                 self.outage(since);
             } else if let Some(time) = removed.rewinds_to() {
-                let earlier = |it: LogTimeMs| LogTimeMs(it.0 + time.0 - self.previous.0);
+                // A lease from before the first clock exchange has a deadline near 0.
+                let step_ms = self.previous.0 - time.0;
+                let earlier = |it: LogTimeMs| LogTimeMs(it.0.saturating_sub(step_ms).max(1));
                 (self.leases.values_mut().chain(self.etcd.values_mut()))
                     .for_each(|lease| lease.deadline = earlier(lease.deadline));
                 (self.restarted, self.resumed) =
