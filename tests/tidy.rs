@@ -145,16 +145,6 @@ const USES_RULES: [&str; 18] = [
     "src/core/raft/clock.rs",
 ];
 
-/// Code that still uses them for old tools, or for the limits of release 0.1.4.
-const STILL_USES_RULES: [&str; 6] = [
-    "src/core/duties/eviction/limits.rs",
-    "src/core/node/health.rs",
-    "src/loader/",
-    "src/machine/connection.rs",
-    "src/migrate/",
-    "src/server/request/backups.rs",
-];
-
 /// A file is one concept. Its unit tests do not count.
 const FILE_LINES_MAX: usize = 1000;
 
@@ -298,9 +288,7 @@ fn only_the_state_machine_and_stored_data_depend_on_version_rules() {
         words(&code).any(|word| word == "Rules")
             || code.replace(' ', "").contains("metadata.rules()")
     };
-    let is_allowed = |source: &Source| {
-        USES_RULES.iter().chain(&STILL_USES_RULES).any(|path| source.path.starts_with(path))
-    };
+    let is_allowed = |source: &Source| USES_RULES.iter().any(|path| source.path.starts_with(path));
     let product = sources().into_iter().filter(|it| it.in_crate().is_some());
     let breaches = product.filter(|it| uses_rules(it) && !is_allowed(it)).map(|it| it.path);
     report("ask `Versions` in core/replicated/versions.rs", &Vec::from_iter(breaches));

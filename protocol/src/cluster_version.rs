@@ -122,14 +122,10 @@ rules! {
         has_redis_acl,
     }
     COLLECTIONS {
-        /// Hashes, sets, sorted sets and lists exist.
-        has_collections,
         /// Writes draw random numbers from a generator that the log seeds.
         seeds_random,
     }
     STREAMS {
-        /// Streams and the remaining commands of Redis 7.0 exist.
-        has_streams,
         /// An entry can name the member that has forwarded it.
         forwards_writes,
         /// A session keeps the whole reply of a pop until its next write.
@@ -151,17 +147,11 @@ rules! {
         /// `LIST` accepts `WITHSIZES`.
         lists_sizes,
     }
-    SHARDS {
-        /// A store can have several groups.
-        has_shards,
-    }
     RELEASE_0_1_3 {
         /// Arrays exist, with their ACL category and their class of keyspace events.
         has_arrays,
         /// A consumer can release a pending stream entry with `XNACK`.
         has_xnack,
-        /// A string can have Memcached's attributes, and a database a scheduled flush.
-        has_attributes,
         /// Consul's catalog, sessions and locks exist.
         has_consul,
         /// `BITOP`, `GEOSEARCH` and `HSETEX` accept the options of Redis 8 and Valkey 9.
@@ -187,8 +177,6 @@ rules! {
         import_is_read_only,
         /// `IMPORT PRUNE` exists, and held hashes keep their version and database for it.
         prunes_imports,
-        /// `CHANGES` exists, and the state holds the position of a followed export.
-        follows_exports,
         /// Groups exchange the extended steps, which repair a store and check its functions.
         repairs_shards,
         /// The lease IDs of a sharded store stay below 2^53.
@@ -213,8 +201,6 @@ rules! {
         rebuilds_groups,
         /// The root passes each group's announcement on to the others.
         relays_announcements,
-        /// The placement can have learners in all groups, and a number of voters for each.
-        places_learners,
         /// A user can be limited to databases and services, and internal commands need the
         /// permissions for all their effects.
         isolates_applications,
@@ -238,14 +224,10 @@ rules! {
         shortens_floats,
         /// `PUBLISH` in a script returns the number of subscribers, which the leader records.
         records_subscribers,
-        /// The placement lists the members that machines have set aside after a rebuild.
-        lists_set_aside_members,
         /// A leader may commit entries that no majority has synced.
         commits_unsynced,
         /// A transaction that starts with `PIPELINE` ends at a command that would block.
         has_pipelines,
-        /// The limits of databases can count memory, and have all eviction policies of Redis.
-        limits_count_memory,
         /// `ACL SETUSER` runs however full the store is.
         administers_at_limits,
         /// Each path of a `JSON.GET` has its own limit of work.
@@ -324,58 +306,6 @@ pub fn first_release(version: u16) -> Option<&'static str> {
     RELEASES.iter().find(|(_, newest)| *newest >= version).map(|(release, _)| *release)
 }
 
-/// Lists the features that need a version above `held`, or returns "no feature".
-#[must_use]
-pub fn features_above(held: u16) -> String {
-    const FEATURES: [(u16, &str); 11] = [
-        (COMMANDS, "all writes but SET, MSET and DEL"),
-        (COUNTED_LOOPS, "permission checks in scripts"),
-        (HARDENED, "lease owners, replicated settings"),
-        (COLLECTIONS, "hashes, sets, sorted sets, lists"),
-        (STREAMS, "streams, geospatial indexes, HyperLogLog, DUMP, RESTORE, write forwarding"),
-        (ETCD, "the etcd keyspace, IMPORT"),
-        (SHARDS, "sharding"),
-        (
-            RELEASE_0_1_3,
-            "Memcached, Consul, machines, export --follow, import --switch, the refusal of writes \
-             during import --follow, repairs of a sharded store, permission checks of forwarded \
-             writes, arrays, XNACK, the newer options of BITOP, GEOSEARCH and HSETEX, `server` in \
-             scripts, large transactions, subscriber counts and the order of blocked clients \
-             across nodes, etcd's administration of users and members, higher limits of etcd \
-             requests",
-        ),
-        (
-            RELEASE_0_1_4,
-            "the check of --resident-max within pipelines, shorter values at a limit, \
-             shard rebuild, machine add --learner, --database-limits, users limited to databases \
-             or services, flush_all with key patterns, etcdctl auth enable and disable, the \
-             protection of sessions and service instances, host names, gRPC checks, \
-             --read-lease-ms, incremental snapshots, JSON, Bloom filters, search",
-        ),
-        (
-            RELEASE_0_1_5,
-            "the detection of foreign value files, FT.DROPINDEX DD of indexed documents only, JSON \
-             filters with several matches, short floats, the count of PUBLISH in scripts, machine \
-             discard, writes at a follower in one round trip, \
-             RESTORE from Redis 8.10 and Valkey 9.2, \
-             INCREX, LMOVEM, BLMOVEM, SUNIONCARD, SDIFFCARD, XADD IDMP, the newer options of \
-             XREAD, XREADGROUP and ZSCAN, \
-             elements over 16 MiB, INFO and WAIT in scripts",
-        ),
-        (
-            RELEASE_0_1_6,
-            "key patterns for SCAN, KEYS and RANDOMKEY in scripts and transactions that write, \
-             the full check of WATCH for a missing key, the expiry of a key that a script stores \
-             with a past time, the leader's time at all members, the return to a corrected clock, \
-             the replicated --password-file, CLIENT PAUSE, CONFIG SET of a limit for several \
-             nodes, a reserved database",
-        ),
-    ];
-    let above = FEATURES.iter().filter(|(version, _)| *version > held);
-    let names: Vec<&str> = above.map(|(_, names)| *names).collect();
-    if names.is_empty() { "no feature".to_owned() } else { names.join(", ") }
-}
-
 /// The name of the call in an [`announcement`]. No command has it.
 const ANNOUNCEMENT: &[u8] = b"CLUSTER-VERSION";
 
@@ -412,15 +342,5 @@ mod tests {
         let rules = [COUNTED_LOOPS, HARDENED, NEWEST].map(Rules::of);
         assert_eq!(rules.map(|it| it.leases_have_owners), [false, true, true]);
         assert_eq!(rules.map(|it| it.includes(HARDENED)), [false, true, true]);
-    }
-
-    #[test]
-    fn a_hold_disables_the_features_of_later_versions() {
-        assert!(features_above(STREAMS).starts_with("the etcd keyspace, IMPORT, sharding, "));
-        for feature in ["Memcached", "Consul", "machines", "export --follow", "arrays"] {
-            assert!(features_above(SHARDS).contains(feature), "{feature}");
-            assert!(!features_above(RELEASE_0_1_3).contains(feature), "{feature}");
-        }
-        assert_eq!(features_above(NEWEST), "no feature");
     }
 }
