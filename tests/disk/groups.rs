@@ -6,8 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_core::Recovery;
-use kvorum_storage::disk::FileDisk;
-use kvorum_storage::snapshot::{self, encode_table};
 use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::shards::{Group, Map, Message as _, RECORD_KEY, Record, hash_slot};
@@ -15,7 +13,9 @@ use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
 use kvorum_storage::disk::FileDisk;
+use kvorum_storage::disk::FileDisk;
 use kvorum_storage::snapshot::{self, Downgrade, encode_table};
+use kvorum_storage::snapshot::{self, encode_table};
 
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;

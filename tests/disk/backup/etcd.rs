@@ -2,12 +2,12 @@
 
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
-use kvorum_storage::disk::FileDisk;
-use kvorum_storage::snapshot;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::ClusterId;
 use kvorum_protocol::cluster_version::ETCD;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot;
 
 use super::*;
 use crate::support::replica::Replica;

@@ -11,9 +11,7 @@ use super::frame::{
 use super::message::{Append, Lease, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
-use crate::limits::{
-    LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX,
-};
+use crate::limits::{LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX};
 use crate::types::{LogIndex, LogTimeMs, Term};
 
 /// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired`,
