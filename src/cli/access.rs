@@ -228,6 +228,9 @@ fn given(word: Option<&OsStr>) -> Option<&OsStr> {
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
     let file = File::open(path).and_then(SecretFile::read);
     let file = file.map_err(|error| PasswordError::File(path.to_owned(), error))?;
+    if file.has_nul() {
+        return Err(PasswordError::Binary(path.to_owned()));
+    }
     let bytes = file.password().ok_or_else(|| PasswordError::Empty(path.to_owned()))?;
     let password = String::from_utf8(bytes).map_err(|_| PasswordError::Binary(path.to_owned()))?;
     if password.len() > PASSWORD_BYTES_MAX {

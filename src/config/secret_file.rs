@@ -53,6 +53,12 @@ impl SecretFile {
         Some(lines.map(str::to_owned).collect())
     }
 
+    /// Whether the file is text with NUL characters, as UTF-16 without a byte order mark is.
+    #[must_use]
+    pub fn has_nul(&self) -> bool {
+        self.lines().is_some_and(|lines| lines.iter().any(|line| line.contains('\0')))
+    }
+
     /// Returns the password: the first line if only comments follow it, and otherwise all bytes.
     /// The first line of a longer password is too easy to guess.
     #[must_use]

@@ -33,6 +33,18 @@ fn the_server_the_command_and_an_application_agree_on_a_password() {
 }
 
 #[test]
+fn a_password_in_utf_16_without_its_mark_is_refused() {
+    let (file, data) = (private_file(b"s\0e\0c\0r\0e\0t\0"), tempfile::tempdir().unwrap());
+    let serve = ["serve", "--listen", "127.0.0.1:0", "--data", data.path().to_str().unwrap()];
+    let server = Server::start(&[]);
+    for words in [&serve[..], &["ping", "-u", server.address()]] {
+        let output = kvorum().args(words).arg("--password-file").arg(file.path()).run();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("as UTF-8"), "{output:?}");
+    }
+}
+
+#[test]
 fn a_file_of_several_lines_is_one_password() {
     let file = private_file(b"first\nsecond\n");
     let flag = ["--password-file", file.path().to_str().unwrap()];

@@ -31,6 +31,7 @@ enum Fault {
     Long,
     Short,
     Empty,
+    Nul,
 }
 
 impl fmt::Display for SecretError {
@@ -51,6 +52,7 @@ impl fmt::Display for SecretError {
                 "{path}: the file contains no {what}; generate one with `head -c 18 /dev/urandom \
                  | base64`"
             ),
+            Fault::Nul => write!(f, "{path}: the {what} has NUL bytes; save the file as UTF-8"),
             Fault::Short => write!(
                 f,
                 "{path}: the {what} must be at least {SECRET_BYTES_MIN} bytes; generate \
@@ -102,6 +104,9 @@ pub fn read_secret_bytes(path: &Path, what: &'static str) -> Result<Vec<u8>, Sec
 pub fn read_password(path: &Path) -> Result<OwnPassword, SecretError> {
     let error = |fault| SecretError { path: path.to_owned(), what: "password", fault };
     let file = read(path).map_err(error)?;
+    if file.has_nul() {
+        return Err(error(Fault::Nul));
+    }
     let password = file.password().ok_or_else(|| error(Fault::Empty))?;
     if password == file.bytes() && file.lines().is_some_and(|lines| lines.len() > 1) {
         log::warn!("{}: {}", path.display(), SecretFile::ALL_LINES);
