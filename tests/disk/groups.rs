@@ -13,8 +13,6 @@ use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
 use kvorum_storage::disk::FileDisk;
-use kvorum_storage::disk::FileDisk;
-use kvorum_storage::snapshot::{self, Downgrade, encode_table};
 use kvorum_storage::snapshot::{self, encode_table};
 
 use crate::support::process::Run as _;

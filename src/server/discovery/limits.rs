@@ -29,7 +29,8 @@ fn warn_if_overruled(Recorder { now, node, discovery, .. }: &mut Recorder<'_>) {
     if discovery.limits_warning.update(is_overruled, now.monotonic, WARNING_DELAY) {
         log::warn!(
             "this node has --database-limits {own}, but the cluster uses {logged}; a list takes \
-             effect once most voters have it"
+             effect once most voters have it, and a stored list of an earlier release stays until \
+             the databases fit into the new one"
         );
     }
 }

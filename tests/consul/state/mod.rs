@@ -7,8 +7,6 @@ use kvorum_core::state::consul::{Check, Lock, Registration, SERF_HEALTH, Service
 use kvorum_protocol::Op;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
-use kvorum_storage::disk::FileDisk;
-use kvorum_storage::snapshot::{Downgrade, verify_backup};
 use prost::Message;
 use serde_json::json;
 
