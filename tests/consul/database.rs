@@ -178,7 +178,7 @@ fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
         run(&other, line, 1, &["serves database 3", remedy]);
     }
     run(&other, &format!("{recover} --skip-unsupported"), 1, &["--database selects"]);
-    run(&other, &format!("{recover} --database 0"), 0, &["recovered 1 key"]);
+    run(&other, &format!("{recover} --database 0 --overwrite"), 0, &["recovered 1 key"]);
     for (flag, setup, cause) in [
         ("--fsync=never", "CONFIG RECORD consul-database 13", "another database"),
         ("--fsync=never", "SELECT 14|SET own 1", "other keys"),

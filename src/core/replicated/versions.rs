@@ -3,7 +3,7 @@
 //! any release treats it like a member of an older release.
 //!
 //! A leader of release 0.1.5 can keep the version below that minimum. It raises the version for the
-//! first forwarded write, if it has met all members, so a follower does not ask for the older rules.
+//! first forwarded write, if it has met all members, so a follower asks for no older rules.
 
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;

@@ -341,6 +341,12 @@ mod long {
         await_archive(&cluster);
         bucket.set_faults(|_| Some(Fault::Error(403, "AccessDenied")));
         run(&cluster, "SET a 1");
+        // A range ends at the commit index, which the node stores after its reply.
+        let end = format!("last_version={} ", cluster.node(1).status_number("commit"));
+        until("the log has the commit index", || {
+            let own = bucket.command("wal ranges").arg(cluster.data(1)).run();
+            String::from_utf8_lossy(&own.stdout).find(&end)
+        });
         let data = cluster.data(1).with_extension("copy");
         succeeds(Command::new("cp").arg("-a").args([&cluster.data(1), &data]));
         run(&cluster, "SET b 1");
