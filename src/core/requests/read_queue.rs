@@ -23,6 +23,8 @@ pub struct PendingRead {
     pub condition: Option<Condition>,
     /// The entry that it must see, besides those that the condition has as announced.
     pub after: LogIndex,
+    /// Whether announced entries were unapplied at its arrival, so that their TTLs were unknown.
+    pub follows_announced: bool,
     /// When the read times out.
     pub deadline: Instant,
     /// The index of the first entry that was appended after the read arrived.

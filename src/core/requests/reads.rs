@@ -157,7 +157,18 @@ impl Requests {
         let (to, read, arrival) =
             (context.to, OwnedRead::new(read), replicated.raft.log().next_index());
         let after = replicated.raft.log().applied();
-        self.reads.push(after, PendingRead { to, read, condition: None, after, deadline, arrival });
+        self.reads.push(
+            after,
+            PendingRead {
+                to,
+                read,
+                condition: None,
+                after,
+                follows_announced: false,
+                deadline,
+                arrival,
+            },
+        );
         ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
     }
 
@@ -315,7 +326,12 @@ impl Requests {
         let announced = condition.filter(|it| it.announced > after);
         announced.inspect(|it| self.rounds.await_commits(*it));
         let index = announced.map_or(after, |it| it.announced);
-        self.reads.push(index, PendingRead { to, read, condition, after, deadline, arrival });
+        // The condition omits the announced entries if `after` covers them.
+        let follows_announced = replicated.raft.leadership().announced() > LogIndex(0);
+        self.reads.push(
+            index,
+            PendingRead { to, read, condition, after, follows_announced, deadline, arrival },
+        );
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
@@ -508,7 +524,7 @@ impl Requests {
         replicated: &mut ReplicatedState,
         read: PendingRead,
     ) -> Option<PendingRead> {
-        let Some(condition) = read.condition.filter(|it| it.announced > read.after) else {
+        let Some(condition) = read.condition.filter(|_| read.follows_announced) else {
             return Some(read);
         };
         let applied = replicated.raft.log().applied();
@@ -521,7 +537,7 @@ impl Requests {
         let after = time.filter(|it| *it > applied).map(before_writes);
         let Some(after) = after.filter(|it| *it > applied) else { return Some(read) };
         let condition = Some(condition.without_announced());
-        self.reads.push(after, PendingRead { after, condition, ..read });
+        self.reads.push(after, PendingRead { after, condition, follows_announced: false, ..read });
         None
     }
 
@@ -594,6 +610,7 @@ impl Requests {
                 let at = read.after.max(index).max(replicated.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
                 let read = PendingRead {
+                    follows_announced: false,
                     to,
                     read: read.read,
                     condition: None,
