@@ -9,7 +9,7 @@ use kvorum_protocol::cluster_version::{ACCEPTED_MIN, NEWEST};
 use rustix::process::Signal;
 
 use crate::support::cluster::Cluster;
-use crate::support::http::{get, metric};
+use crate::support::http::{get, metric, try_send};
 use crate::support::machines::Machines;
 use crate::support::ports::free_address;
 use crate::support::process::{Process, Run as _};
@@ -209,7 +209,10 @@ mod previous_release {
 
     /// Returns a stopped cluster whose data has this cluster version, and the key `k`.
     fn stopped_at(version: u16, old: &str, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::prepare(3, 0, flags);
+        stop_at(version, old, Cluster::prepare(3, 0, flags))
+    }
+
+    fn stop_at(version: u16, old: &str, mut cluster: Cluster) -> Cluster {
         let hold = [HOLD, &version.to_string()];
         (1..=3).for_each(|id| cluster.try_start_release_with(id, Path::new(old), &hold).unwrap());
         assert_eq!(ask(&cluster, cluster.leader(), "SET k v"), "+OK");
@@ -409,6 +412,25 @@ mod previous_release {
                 await_version(&cluster, ACCEPTED_MIN);
                 assert!(ask(&cluster, 2, NEWEST_COMMAND).contains("node 1 runs an older release"));
             }
+        }
+
+        #[test]
+        fn a_new_follower_refuses_the_calls_that_an_old_version_would_alter() {
+            let Some(old) = program("kvorum-0.1.5", "kvorum") else { return };
+            // The learner never starts, so the old leader cannot raise the version.
+            let mut cluster = stop_at(9, &old, Cluster::prepare(3, 1, &[]));
+            (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+            transfer(&cluster, 1);
+            let consul = free_address();
+            restart(&mut cluster, 2, &["--consul-listen", &consul]);
+            assert_eq!(ask(&cluster, 2, "HSET h a 1"), ":1");
+            let head = format!("PUT /v1/agent/check/register HTTP/1.1\r\nHost: {consul}\r\n");
+            let check = r#"{"Name": "api", "GRPC": "127.0.0.1:1", "Interval": "1h"}"#;
+            let refusal = try_send(&consul, &head, check).unwrap();
+            assert!(refusal.status >= 400 && refusal.body.contains("release"), "{refusal:?}");
+            transfer(&cluster, 2);
+            await_version(&cluster, ACCEPTED_MIN);
+            assert_eq!(try_send(&consul, &head, check).unwrap().status, 200);
         }
 
         #[test]

@@ -3,12 +3,16 @@
 //! any release treats it like a member of an older release.
 //!
 //! A leader of release 0.1.5 can keep the version below that minimum. It raises the version for the
-//! first forwarded write, if it has met all members, so a follower asks for no older rules.
+//! first forwarded write, if it has met all members. So a follower asks for no older rules, and
+//! only refuses the calls that those would alter.
 
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::{ACCEPTED_MIN, NEWEST, OLDEST, RELEASE_0_1_6, Rules};
+use kvorum_protocol::cluster_version::{
+    ACCEPTED_MIN, NEWEST, OLDEST, RELEASE_0_1_4, RELEASE_0_1_6, Rules,
+};
 use kvorum_protocol::command::{Reason, Removal, Removed};
+use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 use kvorum_state::settings::FOUNDING_ENTRY;
 
@@ -103,6 +107,13 @@ impl Versions<'_> {
             let version = version();
             in_force < version && self.oldest_members(version).any(|(_, known)| known.is_some())
         }
+    }
+
+    /// Whether a forwarded call of etcd or Consul could run under rules that drop its options.
+    #[inline]
+    pub(crate) fn may_alter(self, op: &Op<'_>) -> bool {
+        matches!(op, Op::Call(call) if call.is_etcd() || call.database() == CONSUL)
+            && !self.supports(RELEASE_0_1_4)
     }
 
     /// Returns the voters and learners that are not known to accept `version`, in ID order.

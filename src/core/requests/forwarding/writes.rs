@@ -296,7 +296,9 @@ impl Forwarding {
             return WriteOutcome::Refused(Refusal::RequestTooLarge);
         }
         // An older leader would log the command, and every node would find it unknown.
-        if replicated.versions().is_known_to_lack(|| cluster_version_of(&command.op)) {
+        if replicated.versions().is_known_to_lack(|| cluster_version_of(&command.op))
+            || replicated.versions().may_alter(&command.op)
+        {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
         let pipeline_bytes = || self.writes.pipeline_bytes(to.connection);
