@@ -134,6 +134,14 @@ impl Catalog {
                 && range.coverage().is_some_and(|coverage| coverage.contains(point))
         };
         let mut ranges: Vec<&Range> = self.ranges.iter().filter(contains).collect();
+        if let Point::Version(version) = point
+            && !ranges.is_empty()
+        {
+            ranges.retain(|range| !range.skips(version));
+            if ranges.is_empty() {
+                return Err(ArchiveError::Skipped { version });
+            }
+        }
         if let Point::Time(time) = point {
             // The first base of a restored cluster has the time of the point that it was restored
             // to, but the history until its first own entry is that of the old cluster.

@@ -63,6 +63,11 @@ pub enum ArchiveError {
         /// The ranges that can be restored.
         available: Vec<Coverage>,
     },
+    /// The version is among those that a restored cluster has skipped.
+    Skipped {
+        /// The requested version.
+        version: LogIndex,
+    },
     /// Several histories contain the point.
     Ambiguous {
         /// The requested point.
@@ -152,13 +157,22 @@ impl fmt::Display for ArchiveError {
                 }
                 write!(f, "; available: {}", Ranges(available))
             }
-            ArchiveError::Ambiguous { point, candidates } => write!(
+            ArchiveError::Skipped { version } => write!(
                 f,
-                "cannot restore to {point}: several histories contain it: {}; choose one with \
-                 --cluster, or with a --started that `kvorum restore --latest --dry-run` lists, \
-                 or give only its directories, its last time as --to-time, or a --to-version",
-                Ranges(candidates)
+                "cannot restore to version {version}: the selected history has skipped it after a \
+                 restore; it may belong to another one, so check --cluster and --started"
             ),
+            ArchiveError::Ambiguous { point, candidates } => {
+                let have_one_id = candidates.iter().all(|it| it.cluster == candidates[0].cluster);
+                write!(
+                    f,
+                    "cannot restore to {point}: several histories contain it: {}; choose one with \
+                     {}a --started that `kvorum restore --latest --dry-run` lists, or give only \
+                     its directories, its last time as --to-time, or a --to-version",
+                    Ranges(candidates),
+                    if have_one_id { "" } else { "--cluster, or with " }
+                )
+            }
             ArchiveError::WrongClock { point, cluster, versions: (first, last) } => write!(
                 f,
                 "cannot restore to {point}: a clock was wrong, so this time can mean a version \

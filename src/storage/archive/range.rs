@@ -196,6 +196,29 @@ impl Range {
         skips
     }
 
+    /// Whether a restored cluster has skipped a version before its first entry.
+    pub(super) fn skips(&self, version: LogIndex) -> bool {
+        let Span { start, first_time, .. } = self.span;
+        let mut skips = false;
+        if first_time == start.time && version > start.index {
+            // The replay reports an error.
+            _ = self.read(
+                start,
+                Some(Point::Version(version)),
+                &mut Vec::new(),
+                &mut |batch, _| {
+                    skips = batch.is_gap() && version < batch.header().last_index();
+                    if batch.is_gap() && !skips {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                },
+            );
+        }
+        skips
+    }
+
     /// Whether the range starts with the cluster's first entry, and so needs no base.
     pub(super) fn is_complete(&self) -> bool {
         self.span.start.index == LogIndex(0)

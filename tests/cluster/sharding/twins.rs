@@ -64,6 +64,26 @@ fn start(group: &mut Cluster, temp: &TempDir, name: &str, flags: &[&str]) {
     group.leader();
 }
 
+#[test]
+fn a_version_that_a_restore_has_skipped_is_no_point_of_its_history() {
+    let (temp, original) = (tempfile::tempdir().unwrap(), Cluster::start(1));
+    let backup = temp.path().join("store.kv");
+    set(&original, "old");
+    succeeds(kvorum().args(["backup", "-u", &original.servers()]).arg(&backup));
+    let mut restored = Cluster::prepare(1, 0, &[&archive_flag(&temp)]);
+    restored.restore(kvorum(), &backup, &[]);
+    set(&restored, "new");
+    let issued = restored.node(1).status_number("commit");
+    stop(&mut restored);
+    assert_eq!(
+        values(&succeeds(&mut dry_run(&temp, &format!("--to-version {issued}"))), "keys="),
+        ["2"]
+    );
+    let refusal = dry_run(&temp, &format!("--to-version {}", issued - 100)).run();
+    let error = String::from_utf8_lossy(&refusal.stderr);
+    assert!(!refusal.status.success() && error.contains("has skipped it"), "{refusal:?}");
+}
+
 /// Stops groups 1 and 2.
 fn stop_store(store: &mut Store) {
     (1..=2).for_each(|number| stop(store.group_mut(number)));
