@@ -193,6 +193,20 @@ fn an_import_fails_if_the_target_cannot_serve_the_exported_database() {
 }
 
 #[test]
+fn a_copy_that_does_not_name_the_database_says_how_to_serve_the_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    for line in copies(&directory, &["--consul-database=0"]) {
+        let (target, api) = node(&[]);
+        assert_eq!(api.get("kv/vault").status, 404);
+        run(&target, &line, 0, &["start its nodes with --consul-database 0"]);
+    }
+    let (source, api) = node(&[]);
+    assert_eq!(api.put("kv/vault", "sealed"), true);
+    let line = format!("export --keys-only {}/keys", directory.path().display());
+    run(&source, &line, 0, &["--consul-database 14"]);
+}
+
+#[test]
 fn a_shared_database_is_not_copied_into_a_reserved_one() {
     let directory = tempfile::tempdir().unwrap();
     let (target, api) = node(&[]);

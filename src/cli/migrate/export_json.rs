@@ -15,7 +15,7 @@ use super::omissions;
 use super::values::Shared;
 use crate::Error;
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
-use crate::output::of_reply;
+use crate::output::{of_reply, warn};
 use crate::server_error::ServerError;
 
 pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
@@ -189,6 +189,12 @@ impl Json<'_, '_> {
             omissions::unsupported(self.flags.skip_unsupported, what)?;
         }
         if let Some(ConsulDatabase { number, is_shared }) = extras.consul_database {
+            if self.flags.keys_only {
+                warn(format_args!(
+                    "--keys-only omits that Consul's keys are in database {number}; start the \
+                     target's nodes with --consul-database {number}"
+                ));
+            }
             self.write_object(&json!({ "consul": { "database": number, "shared": is_shared } }))?;
         }
         let text = |bytes: &[u8]| of_reply(&Value::Bytes(bytes.to_vec()));

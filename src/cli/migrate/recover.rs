@@ -574,9 +574,14 @@ fn plan(
         check_memory(&target, &lookups)?;
     }
     let consul = extras.consul_database.filter(|it| databases.contains(&it.number));
-    databases.retain(|number| consul.and_then(ConsulDatabase::reserved) != Some(*number));
     let reserved =
         Capacity::of(target.groups()).map_err(|it| failed(TargetError::Call(it)))?.reserved;
+    if let Some(warning) =
+        reserved.warning(|it| databases.contains(&it)).filter(|_| !flags.has_filter())
+    {
+        warn(warning);
+    }
+    databases.retain(|number| consul.and_then(ConsulDatabase::reserved) != Some(*number));
     databases.into_iter().try_for_each(|it| reserved.check(it)).map_err(refused_database)?;
     Ok((counts, libraries.len() as u64, omitted.indexes, consul))
 }

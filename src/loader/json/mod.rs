@@ -415,6 +415,11 @@ impl<'a> Import<'a> {
         if self.export_lines.is_some() {
             self.cut_off(None, NO_END)?;
         }
+        let is_written = |database| self.written[usize::from(database)];
+        if let Some(warning) = self.capacity.as_ref().and_then(|it| it.reserved.warning(is_written))
+        {
+            (self.notify)(&warning);
+        }
         self.flush()
     }
 

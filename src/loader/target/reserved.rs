@@ -23,6 +23,17 @@ impl Reserved {
         if let Reserved::Database(number) = self { Some(number) } else { None }
     }
 
+    /// Returns a warning if a copy has written to database 0, and has brought no Consul keys. An
+    /// upgraded store does not record whether that database has some.
+    #[must_use]
+    pub fn warning(self, is_written: impl Fn(u8) -> bool) -> Option<String> {
+        let number = self.number().filter(|number| is_written(0) && !is_written(*number))?;
+        Some(format!(
+            "the target serves Consul's keys from database {number}, for which the source has no \
+             keys; if they are in database 0, start its nodes with --consul-database 0"
+        ))
+    }
+
     /// Checks that a command leaves that database alone.
     ///
     /// # Errors
