@@ -236,6 +236,12 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
 }
 
 #[test]
+fn a_version_of_tls_needs_no_quotes() {
+    let error = refusal_of_file("tls_min_version = 1.1");
+    assert!(error.contains("'1.1' is not") && error.contains("1.3"), "{error}");
+}
+
+#[test]
 fn a_setting_may_occur_only_once_in_the_file() {
     assert_eq!(refusal_of_file("id = 3\nid = 4"), ":2: invalid TOML: duplicate key");
 }

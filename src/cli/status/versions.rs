@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_machine::replies::{member_versions, pairs};
-use kvorum_protocol::cluster_version::{NEWEST, first_release};
+use kvorum_protocol::cluster_version::{ACCEPTED_MIN, NEWEST, first_release};
 
 use super::Row;
 
@@ -68,6 +68,10 @@ pub(super) fn notes(rows: &[Row], store_is_held: bool) -> Vec<String> {
     let holds = rows.iter().filter_map(|row| row.number(HOLD_FIELD));
     notes.extend(match holds.min() {
         Some(NEWEST) => Some(format!("{HOLD} {NEWEST} has no effect in this release")),
+        Some(held) if held < ACCEPTED_MIN => Some(format!(
+            "a node has {HOLD} {held}, so the nodes of this release refuse it; restart it without \
+             that flag, or with {ACCEPTED_MIN}"
+        )),
         Some(held) if held >= version => Some(describe_hold(rows, held)),
         Some(held) => Some(format!(
             "{HOLD} {held} cannot lower cluster version {version}, so releases before {release} \
@@ -137,6 +141,16 @@ mod tests {
         ]);
         let [note] = &notes(&rows, true)[..] else { panic!("expected one note") };
         assert!(note.ends_with("; set it on nodes 2, 3 too"), "{note}");
+    }
+
+    #[test]
+    fn a_hold_that_this_release_refuses_is_not_recommended() {
+        let rows = rows(&[
+            "id=1 cluster_version=10 cluster_version_hold=none",
+            "id=2 cluster_version=10 cluster_version_hold=10",
+        ]);
+        let [note] = &notes(&rows, true)[..] else { panic!("expected one note") };
+        assert!(note.ends_with("restart it without that flag, or with 11"), "{note}");
     }
 
     #[test]

@@ -307,6 +307,7 @@ fn words_of(kind: Kind, value: &DeValue<'_>) -> Option<Vec<String>> {
             let number = i64::from_str_radix(integer.as_str(), integer.radix()).ok()?;
             Some(vec![number.to_string()])
         }
+        DeValue::Float(number) if kind == Kind::Word => Some(vec![number.as_str().to_owned()]),
         DeValue::Boolean(boolean) if kind == Kind::Switch => Some(vec![boolean.to_string()]),
         DeValue::Array(items) if kind == Kind::List => {
             items.iter().map(|item| Some(item.get_ref().as_str()?.to_owned())).collect()
