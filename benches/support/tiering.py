@@ -44,7 +44,7 @@ class Load(NamedTuple):
         return (
             f"--key-space={self.keys} --get={100 - self.write_percent} --set={self.write_percent} "
             f"--distribution={'zipf' if self.is_zipfian else 'uniform'} -c{self.connections} "
-            f"-p{self.pipeline} --value-bytes={VALUE_BYTES} --protocol=resp --check"
+            f"-P{self.pipeline} --value-bytes={VALUE_BYTES} --protocol=resp --check"
         ).split()
 
     def meta_request(self) -> bytes:

@@ -134,7 +134,7 @@ struct Store<'a> {
 
 impl Store<'_> {
     fn start(network: &Network) -> Store<'_> {
-        let flags = format!("--groups {GROUPS} --election-timeout-ms 1000");
+        let flags = format!("--groups {GROUPS} --election-timeout-ms 1000 --protected-mode=false");
         let mut store = Store { machines: Machines::prepare(3, &flags), network };
         store.machines.use_hosts(node_host, CLIENT_PORT);
         (1..=3).for_each(|id| store.launch(id));

@@ -33,7 +33,7 @@ mod slow {
     fn an_endless_overwrite_takes_bounded_disk_and_memory() {
         let server = Server::start(&["--snapshot-log-bytes-min", "16mb"]);
         // 2,000 keys of a KiB, each overwritten some 300 times: 600 MiB of log.
-        let arguments = ["-c", "8", "-p", "16", "--key-space", "2000", "--value-bytes", "1024"];
+        let arguments = ["-c", "8", "-P", "16", "--key-space", "2000", "--value-bytes", "1024"];
         let requests = ["--requests", "600000"];
         let mut load = start_load(server.address(), &[&arguments[..], &requests].concat());
         let (mut disk_max, mut memory_max) = (0, 0);
@@ -67,7 +67,7 @@ mod slow {
         cluster.kill(away);
         let gone_at = cluster.node(leader).status_number("last");
         let servers = staying.iter().map(|id| cluster.address(*id)).collect::<Vec<_>>().join(",");
-        let arguments = ["--follow", "-c", "20", "-p", "32", "--key-space", "50000"];
+        let arguments = ["--follow", "-c", "20", "-P", "32", "--key-space", "50000"];
         let sizes = ["--value-bytes", "16", "--requests", "1000000000"];
         let mut load = start_load(&servers, &[&arguments[..], &sizes].concat());
         // The leader retains the log for the offline follower only for a while. Each step has its
@@ -97,7 +97,7 @@ mod slow {
         cluster.kill(one);
         let gone_at = cluster.node(leader).status_number("last");
         let load =
-            ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
+            ["--follow", "-c", "4", "-P", "32", "--key-space", "500", "--requests", "200000"];
         let servers = format!("{},{}", cluster.address(leader), cluster.address(other));
         assert!(start_load(&servers, &load).wait().success());
         for id in [leader, other] {

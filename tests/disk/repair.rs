@@ -255,7 +255,7 @@ mod slow {
         let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min", "1mb"]);
         let servers = cluster.servers();
         let load =
-            ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
+            ["--follow", "-c", "4", "-P", "32", "--key-space", "500", "--requests", "200000"];
         let mut bench = kvorum();
         bench.args(["bench", "--servers", &servers, "--set", "1", "--get", "0"]).args(load);
         assert!(bench.run().status.success());

@@ -81,7 +81,7 @@ fn rejoin(groups: impl IntoIterator<Item = Group>) -> Store {
 }
 
 /// Starts a proxy that answers one `SHARD MAP` itself: in RESP with `TRYAGAIN`, or else after a
-/// backup's greeting and two reads. Returns its address, and whether it has answered.
+/// backup's greeting and first read. Returns its address, and whether it has answered.
 fn intercept_map(server: String, response: Response<'static>) -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let has_answered = Arc::new(AtomicBool::new(false));
@@ -95,7 +95,7 @@ fn intercept_map(server: String, response: Response<'static>) -> (String, Arc<At
             let (request, mut reply) = (&buffer[..count], Vec::new());
             requests += 1;
             let is_map = request.windows(3).any(|it| it == b"MAP");
-            if requests == 4 && is_map && !has_answered.swap(true, SeqCst) {
+            if requests == 3 && is_map && !has_answered.swap(true, SeqCst) {
                 let (frame, _) = decode_request(request, &Limits::default()).unwrap().unwrap();
                 encode_response(&mut reply, frame.head.id, &response);
                 client.write_all(&reply)?;

@@ -24,7 +24,7 @@ fn there_and_back(program: &str, release: Release, loader: &str, flags: &[&str])
 
     let exported = export(&server, flags);
     let has_lost_ttls = exported.stderr.contains("hash fields lose their TTLs");
-    assert_eq!(has_lost_ttls, release == Release::FieldTtls && flags.is_empty());
+    assert_eq!(has_lost_ttls, flags == ["--skip-unsupported"]);
     let release = if has_lost_ttls { Release::Redis7 } else { release };
     assert_equal(source.client(), Source::loading(loader, &exported.stdout).client(), release);
 }
@@ -258,7 +258,7 @@ mod programs {
     #[test]
     fn valkey_9_data_arrives_and_returns() {
         let Some(valkey) = program("valkey", "valkey-server") else { return };
-        there_and_back(&valkey, Release::FieldTtls, &valkey, &[]);
+        there_and_back(&valkey, Release::FieldTtls, &valkey, &["--skip-unsupported"]);
         there_and_back(&valkey, Release::FieldTtls, &valkey, &["--redis-version", "valkey-9"]);
     }
 }

@@ -208,11 +208,10 @@ mod slow {
         let image = Image::read();
         let (source, target) = (engine.directory("volume"), image.volume.clone());
         let mounts = vec![Mount { source, target, is_writable: true }];
-        engine.create(Container {
-            names: vec!["0a1b2c3d".into()],
-            mounts,
-            ..image.container.clone()
-        });
+        let mut container =
+            Container { names: vec!["0a1b2c3d".into()], mounts, ..image.container.clone() };
+        container.env.extend([("KVORUM_PROTECTED_MODE".into(), "false".into())]);
+        engine.create(container);
         assert!(!engine.exec(0, &image.health_check).status.success());
         let ordinal = engine.exec(0, &["kvorum", "serve", "--id", "ordinal"]);
         assert_eq!(ordinal.status.code(), Some(2));
