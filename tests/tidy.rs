@@ -95,13 +95,14 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 22] = [
+const UNSAFE: [&str; 23] = [
     "src/storage/disk/cache_id.rs",
     "src/storage/disk/clones.rs",
     "src/storage/disk/durable_write.rs",
     "src/values/directory.rs",
     "src/values/ring.rs",
     "src/server/allocator.rs",
+    "src/server/connection/batch.rs",
     "src/state/store/item/mod.rs",
     "src/state/store/buffer.rs",
     "src/state/zero_copy.rs",

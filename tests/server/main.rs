@@ -30,6 +30,7 @@ mod scripts;
 mod search;
 mod search_cursors;
 mod secrets;
+mod sends;
 mod sessions;
 mod shared_values;
 mod tiering;

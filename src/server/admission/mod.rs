@@ -136,6 +136,12 @@ impl BufferTotals {
         self.sizes.unread_bytes > self.output_max
     }
 
+    /// Whether output may be held back. It counts as unread, and must not get a client evicted.
+    #[inline]
+    pub fn can_hold_output(&self) -> bool {
+        self.sizes.unread_bytes < self.output_max / 2
+    }
+
     /// Whether unread output exceeds twice its limit, so that clients that read are evicted too.
     #[inline]
     pub fn are_full(&self) -> bool {

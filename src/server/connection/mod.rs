@@ -3,10 +3,12 @@
 //!
 //! [`Connections`] is the table of all connections. [`Connection::serve`] reads from one, passes
 //! the input to its frontend, and sends the replies. The other methods of a connection are grouped
-//! by topic: `receiving`, `sending`, `handshake`, `push` and `backpressure`.
+//! by topic: `receiving`, `sending`, `hold`, `handshake`, `push` and `backpressure`.
 
 mod backpressure;
+mod batch;
 mod handshake;
+mod hold;
 mod push;
 mod push_sender;
 mod receiving;
@@ -35,7 +37,10 @@ use crate::request::{
     is_group_login, refusal_response,
 };
 
+pub use batch::{SocketBatch, TRANSFERS_MAX};
+pub use hold::Holds;
 pub use push_sender::PushSender;
+pub use receiving::SHORT_READ_BYTES;
 pub use table::Connections;
 
 use backpressure::InputQueue;
@@ -98,9 +103,13 @@ pub struct Connection {
     /// Input after `inbox`, buffered while the client does not read.
     pending_input: InputQueue,
     outbox: Outbox,
+    /// The deadline of its [hold](Holds).
+    held_until: Option<Instant>,
     usage: Usage,
     /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
+    /// The number of short reads before the next [read ahead](Connection::read_ahead).
+    short_reads_needed: u8,
     /// The kernel has reported a hang-up, so reading must continue until the end of input.
     end_announced: bool,
     /// The socket may accept output.
@@ -151,8 +160,10 @@ impl Connection {
             inbox: Vec::new(),
             pending_input: InputQueue::default(),
             outbox: Outbox::default(),
+            held_until: None,
             usage: Usage::default(),
             readable: false,
+            short_reads_needed: 0,
             end_announced: false,
             writable: true,
             input_ended: false,
@@ -344,6 +355,7 @@ impl Connection {
             self.client.routing = self.frontend.routing();
         }
         let input = &input[skipped..];
+        self.end_hold();
         self.outbox.buffer(pool);
         turn.outbox_end = self.outbox.end(self.outbox_bytes_max());
         turn.server.serve_at(self.stream.socket());

@@ -1,11 +1,14 @@
 //! Reading a connection's input.
 
 use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd as _;
 
+use kvorum_core::Instant;
 use kvorum_protocol::ErrorCode;
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
+use super::batch::Transfer;
 use super::{Connection, TlsState};
 use crate::frontends::Protocol as _;
 use crate::output::OutboxPool;
@@ -17,6 +20,14 @@ const LARGE_READ_BYTES: usize = 1 << 20;
 /// Bytes read beyond a large request: enough for the next one's length, and cheap to move to the
 /// front.
 const OVERREAD_BYTES: usize = 1 << 10;
+
+/// The buffer of a connection that is read ahead. The cache line beyond a power of two keeps the
+/// buffers of a group out of each other's cache sets.
+pub const SHORT_READ_BYTES: usize = (8 << 10) + 64;
+
+/// A connection that fills that buffer is not read ahead until it has made this many short reads,
+/// because input that does not fit takes two turns.
+const SHORT_READS_MIN: u8 = 32;
 
 /// A longer request is not decoded twice.
 const PEEK_BYTES: usize = 256;
@@ -40,13 +51,39 @@ impl Connection {
         is_served && is_drained && matches!(self.pause, Pause::NeedMore { .. })
     }
 
-    /// Reads ahead if the connection awaits a request, and returns the byte count. The caller must
-    /// pass the bytes to [`serve`](Connection::serve) or [`defer_input`](Connection::defer_input).
-    pub fn read_ahead(&mut self, buffer: &mut [u8]) -> usize {
-        if !self.readable || !self.awaits_request() {
+    fn may_read_ahead(&self, now: Instant) -> bool {
+        self.readable
+            && self.short_reads_needed == 0
+            && self.awaits_request()
+            && !self.client.is_rate_limited(now)
+    }
+
+    /// Returns the transfer that [`read_ahead`](Connection::read_ahead) would make, without TLS.
+    #[inline]
+    pub fn batched_receive<'a>(
+        &'a self,
+        now: Instant,
+        buffer: &'a mut [u8],
+    ) -> Option<Transfer<'a>> {
+        let socket = self.stream.plain_socket().filter(|_| self.may_read_ahead(now))?;
+        Some(Transfer::Receive(socket.as_fd(), buffer))
+    }
+
+    /// Reads ahead if the connection awaits a request, unless a batch has `received` into `buffer`.
+    /// Returns the byte count. The caller must pass the bytes to [`serve`](Connection::serve) or
+    /// [`defer_input`](Connection::defer_input).
+    pub fn read_ahead(
+        &mut self,
+        now: Instant,
+        buffer: &mut [u8],
+        received: Option<io::Result<usize>>,
+    ) -> usize {
+        if received.is_none() && !self.may_read_ahead(now) {
             return 0;
         }
-        self.read_into(buffer.len(), |stream| stream.read(buffer)).unwrap_or_else(|_| {
+        let space = buffer.len();
+        let read = self.read_into(space, |stream| received.unwrap_or_else(|| stream.read(buffer)));
+        read.unwrap_or_else(|_| {
             self.pause = Pause::Abort;
             0
         })
@@ -172,6 +209,10 @@ impl Connection {
             }
             Ok(count) => {
                 self.usage.received += count;
+                self.short_reads_needed = match count {
+                    ..SHORT_READ_BYTES => self.short_reads_needed.saturating_sub(1),
+                    _ => SHORT_READS_MIN,
+                };
                 // A short read has drained the socket, which saves another read. But keep reading
                 // after a hang-up event, which the kernel does not repeat.
                 if count < space && !self.end_announced && !self.stream.has_more() {

@@ -2,11 +2,13 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::Shutdown;
+use std::os::fd::AsFd as _;
 
 use kvorum_core::Instant;
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{LogIndex, Response};
 
+use super::batch::Transfer;
 use super::{CloseState, Connection, Next};
 use crate::frontends::{Frontend, Protocol as _};
 use crate::output::{OutboxPool, Sent, UnsentReply};
@@ -35,11 +37,28 @@ impl Connection {
         self.complete(tag, &Response::Reply { version, reply: &whole }, None, version, pool);
     }
 
+    /// Returns the transfer with which [`deliver`](Connection::deliver) would begin, without TLS.
+    #[inline]
+    pub fn batched_send(&self) -> Option<Transfer<'_>> {
+        let may_send = self.writable && self.client.round.is_none() && !self.holds_output();
+        let socket = self.stream.plain_socket().filter(|_| may_send)?;
+        Some(Transfer::Send(socket.as_fd(), self.outbox.only_buffer()?))
+    }
+
+    /// Records that a batch has sent some of the output.
+    #[inline]
+    pub fn note_sent(&mut self, bytes: usize) {
+        self.outbox.advance(bytes);
+        self.usage.sent += bytes;
+        self.stall_checks = 0;
+    }
+
     /// Sends as much as the socket accepts. Returns the next step if the send budget is spent or
     /// the socket has failed.
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
-        let is_held = self.client.round.is_some();
-        if self.writable && !is_held && (self.outbox.len() > 0 || self.stream.wants_write()) {
+        self.end_hold();
+        let may_send = self.writable && self.client.round.is_none();
+        if may_send && (self.outbox.len() > 0 || self.stream.wants_write()) {
             let buffered = self.stream.unsent_bytes();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
             let written = self.outbox.take_written();

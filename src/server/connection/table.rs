@@ -55,6 +55,12 @@ impl Connections {
 
     /// Returns a connection, unless it is gone.
     #[inline]
+    pub fn get(&self, id: u64) -> Option<&Connection> {
+        self.slots.get(slot_of(id))?.as_deref().filter(|connection| connection.id() == id)
+    }
+
+    /// Returns a connection mutably, unless it is gone.
+    #[inline]
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Connection> {
         find(&mut self.slots, id)
     }
@@ -134,9 +140,10 @@ impl Connections {
         self.ready.pop_front()
     }
 
-    /// Whether a connection has output to flush.
-    pub fn has_dirty(&self) -> bool {
-        !self.dirty.is_empty()
+    /// Returns the ids of the connections with output to flush. Some of them may be gone.
+    #[inline]
+    pub fn dirty(&self) -> &VecDeque<u64> {
+        &self.dirty
     }
 
     /// Marks a connection as having output to flush, and returns it.

@@ -148,6 +148,12 @@ pub trait Protocol {
         false
     }
 
+    /// Whether a reply is pending that waits only for the log or a quorum, and the client awaits it
+    /// together with the earlier ones.
+    fn expects_reply_soon(&self) -> bool {
+        false
+    }
+
     /// Returns the database and the key to prefetch if `input` begins with a GET.
     fn key_of_get<'a>(&self, _input: &'a [u8], _: &'a mut ServerContext) -> Option<(u8, &'a [u8])> {
         None
@@ -266,6 +272,11 @@ impl Protocol for Frontend {
     #[inline]
     fn delays_output(&self, unsent_bytes: usize) -> bool {
         dispatch!(self, it => it.delays_output(unsent_bytes), false)
+    }
+
+    #[inline]
+    fn expects_reply_soon(&self) -> bool {
+        dispatch!(self, it => it.expects_reply_soon(), false)
     }
 
     #[inline]

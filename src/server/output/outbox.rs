@@ -225,6 +225,20 @@ impl Outbox {
         self.full_bytes = 0;
     }
 
+    /// Returns the unsent bytes, if there are some and they are in one buffer that is not full.
+    #[inline]
+    pub fn only_buffer(&self) -> Option<&[u8]> {
+        let is_short = self.full.is_empty() && (1..FULL_BYTES).contains(&self.len());
+        is_short.then(|| &self.bytes[self.sent..])
+    }
+
+    /// Records that the caller has sent a part of the [only buffer](Outbox::only_buffer).
+    #[inline]
+    pub fn advance(&mut self, bytes: usize) {
+        assert!(self.full.is_empty() && bytes <= self.len(), "they were in the only buffer");
+        self.sent += bytes;
+    }
+
     /// Sends at most `budget` bytes.
     ///
     /// # Errors

@@ -481,6 +481,7 @@ impl Host for Reactor {
             &mut self.group.replica.node,
             self.clients.server.searches.bytes(),
         );
+        self.clients.release_holds(now.monotonic);
         if !self.group.replica.out.replies.is_empty() || self.clients.has_unflushed() {
             self.clients.follow_store(now, &mut self.group.replica);
             self.deliver_replies();

@@ -275,6 +275,12 @@ impl Protocol for RespFrontend {
         unsent_bytes == self.queued_bytes && matches!(self.replies.oldest(), Some((_, Shape::Exec)))
     }
 
+    /// Pushes are not held, so a connection that subscribes or tracks keys expects nothing.
+    #[inline]
+    fn expects_reply_soon(&self) -> bool {
+        !self.replies.is_empty() && !self.is_blocked && self.state.is_plain()
+    }
+
     #[inline]
     fn key_of_get<'a>(
         &self,

@@ -34,8 +34,8 @@ use super::poller::Poller;
 use crate::admission::READ_BUFFER_BYTES;
 use crate::auth::HashThread;
 use crate::clock;
-use crate::connection::{Connection, Connections, Next};
-use crate::frontends::{Frontend, Port};
+use crate::connection::{Connection, Connections, Holds, Next, SocketBatch};
+use crate::frontends::{Frontend, Port, Protocol as _};
 use crate::listener::Listener;
 use crate::output::OutboxPool;
 use crate::pubsub::PubSub;
@@ -105,6 +105,8 @@ pub struct Clients {
     /// The read buffer of all connections.
     read_buffer: Box<[u8]>,
     read_ahead: ReadAhead,
+    batch: SocketBatch,
+    holds: Holds,
     pool: OutboxPool,
 }
 
@@ -138,6 +140,8 @@ impl Clients {
             hash_thread: HashThread::new(Arc::clone(poller.waker())),
             read_buffer: vec![0; READ_BUFFER_BYTES].into(),
             read_ahead: ReadAhead::new(),
+            batch: SocketBatch::new(),
+            holds: Holds::default(),
             pool: OutboxPool::default(),
         })
     }
@@ -154,7 +158,7 @@ impl Clients {
 
     /// Whether a connection has output for the next [`flush`](Clients::flush).
     pub fn has_unflushed(&self) -> bool {
-        self.connections.has_dirty()
+        !self.connections.dirty().is_empty()
     }
 
     /// Whether any connection may still have output to send.
@@ -177,6 +181,7 @@ impl Clients {
             .min(self.server.output_memory.deadline())
             .min(self.server.searches.deadline())
             .min(self.store_deadline())
+            .min(self.holds.deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
     }
@@ -300,11 +305,12 @@ impl Clients {
         for served in 0..ready {
             if self.read_ahead.is_empty() {
                 self.flush(&mut group.replica);
-                let Clients { connections, server, .. } = self;
+                let Clients { connections, batch, server, .. } = self;
                 self.read_ahead.fill(
                     now,
                     ready - served,
                     connections,
+                    batch,
                     server,
                     group.replica.node.store(),
                 );
@@ -356,7 +362,11 @@ impl Clients {
         let requests_before = self.server.counters.requests;
         let mut turn = group.turn(now, &mut self.server, &self.connections, &mut self.pubsub);
         turn.script_steps_end = script_steps_end;
+        let was_settled = connection.frontend().is_settled();
         let next = connection.serve(&mut turn, input, &mut self.read_buffer, &mut self.pool);
+        if was_settled && matches!(next, Next::Deliver) {
+            self.holds.start(&mut connection);
+        }
         turn.scratch.clear();
         turn.scratch.shrink_to(SCRATCH_KEPT_BYTES);
         if connection.can_time_out() {
@@ -386,6 +396,7 @@ impl Clients {
         self.schedule(id, next, &mut group.replica);
         while let Some(killed) = self.server.control.killed.pop() {
             // Flush earlier replies first.
+            self.connections.mark_dirty(killed).into_iter().for_each(Connection::end_hold);
             self.flush(&mut group.replica);
             self.remove(killed, &mut group.replica);
         }

@@ -9,19 +9,12 @@ use std::ops::Range;
 use kvorum_core::Now;
 use kvorum_state::store::{KeyHash, Store};
 
-use crate::admission::READ_BUFFER_BYTES;
-use crate::connection::Connections;
+use crate::connection::{Connections, SHORT_READ_BYTES, SocketBatch, TRANSFERS_MAX};
 use crate::request::ServerContext;
-
-/// Connections per group. The first waits for the reads of all.
-const CONNECTIONS_MAX: usize = 16;
-
-/// A group ends at this much input: more would leave the CPU cache before it is served.
-const BYTES_SOFT: usize = 16 << 10;
 
 /// Input that is read and not served yet.
 pub(super) struct ReadAhead {
-    /// Holds one full read after `BYTES_SOFT`.
+    /// Has [`SHORT_READ_BYTES`] for each connection of a group.
     buffer: Box<[u8]>,
     /// Invariant: these match the first connections of the ready queue, in order.
     inputs: VecDeque<Input>,
@@ -37,8 +30,8 @@ struct Input {
 
 impl ReadAhead {
     pub(super) fn new() -> ReadAhead {
-        let buffer = vec![0; BYTES_SOFT + READ_BUFFER_BYTES].into();
-        ReadAhead { buffer, inputs: VecDeque::with_capacity(CONNECTIONS_MAX) }
+        let buffer = vec![0; TRANSFERS_MAX * SHORT_READ_BYTES].into();
+        ReadAhead { buffer, inputs: VecDeque::with_capacity(TRANSFERS_MAX) }
     }
 
     /// Whether the current group is fully served.
@@ -64,6 +57,7 @@ impl ReadAhead {
         now: &Now,
         count: usize,
         connections: &mut Connections,
+        batch: &mut SocketBatch,
         server: &mut ServerContext,
         store: &Store,
     ) {
@@ -71,19 +65,16 @@ impl ReadAhead {
             return;
         }
         let ReadAhead { buffer, inputs } = self;
-        let mut end = 0;
-        for position in 0..count.min(CONNECTIONS_MAX) {
+        let (now, count) = (now.monotonic, count.min(TRANSFERS_MAX));
+        let group = connections.ready().iter().take(count).zip(buffer.chunks_mut(SHORT_READ_BYTES));
+        let results =
+            batch.run(group.map(|(id, into)| connections.get(*id)?.batched_receive(now, into)));
+        for (position, received) in results.into_iter().enumerate().take(count) {
             let Some(&id) = connections.ready().get(position) else { break };
-            let start = end;
-            if let Some(connection) = connections.get_mut(id)
-                && !connection.client().is_rate_limited(now.monotonic)
-            {
-                end += connection.read_ahead(&mut buffer[start..][..READ_BUFFER_BYTES]);
-            }
-            inputs.push_back(Input { connection: id, range: start..end, hash: None });
-            if end > BYTES_SOFT {
-                break;
-            }
+            let start = position * SHORT_READ_BYTES;
+            let into = &mut buffer[start..][..SHORT_READ_BYTES];
+            let length = connections.get_mut(id).map_or(0, |it| it.read_ahead(now, into, received));
+            inputs.push_back(Input { connection: id, range: start..start + length, hash: None });
         }
         for Input { connection, range, hash } in inputs.iter_mut() {
             let connection = connections.get_mut(*connection);

@@ -1,12 +1,12 @@
 //! Passes replies and pushes to their connections, and sends them.
 
-use kvorum_core::{Answer, Node, Now, Output, Reply, ReplyTo, TimedRequest};
+use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedRequest};
 use kvorum_protocol::{LogIndex, Response};
 use kvorum_replica::Origin;
 use kvorum_state::store::search::DocumentWalk;
 
 use super::{Clients, Replica, blocked};
-use crate::connection::PushSender;
+use crate::connection::{Next, PushSender, TRANSFERS_MAX};
 use crate::request::collect_script_calls;
 use crate::shards::refusal_response;
 use crate::stats::latencies::reason_of;
@@ -94,14 +94,43 @@ impl Clients {
 
     /// Sends the queued replies and pushes, with one write per connection.
     pub fn flush(&mut self, replica: &mut Replica) {
-        while let Some(connection) = self.connections.pop_dirty() {
-            let (id, next) = (connection.id(), connection.deliver(&mut self.pool));
-            connection.update_totals(&mut self.server);
-            if connection.unpause_watches() {
-                replica.watchers.resume(id);
+        while let count @ 1.. = self.connections.dirty().len().min(TRANSFERS_MAX) {
+            if count > 1 {
+                self.send_batch();
             }
-            self.schedule(id, next, replica);
+            (0..count).for_each(|_| self.deliver_next(replica));
         }
+    }
+
+    /// Marks the output that has been held for too long for the next flush.
+    pub fn release_holds(&mut self, now: Instant) {
+        self.holds.release(now, &mut self.connections);
+    }
+
+    /// Sends the output of the next connections to flush, as far as one batch can.
+    fn send_batch(&mut self) {
+        let Clients { connections, batch, .. } = self;
+        let sends = connections.dirty().iter().map(|id| connections.get(*id)?.batched_send());
+        for (position, sent) in batch.run(sends).into_iter().enumerate() {
+            // After an error, the connection sends again, and handles the result.
+            let Some(Ok(bytes)) = sent else { continue };
+            let id = connections.dirty()[position];
+            connections.get_mut(id).expect("it has just sent").note_sent(bytes);
+        }
+    }
+
+    fn deliver_next(&mut self, replica: &mut Replica) {
+        let Some(connection) = self.connections.pop_dirty() else { return };
+        let id = connection.id();
+        let next = match connection.holds_output() && self.server.buffers.can_hold_output() {
+            true => Next::Wait,
+            false => connection.deliver(&mut self.pool),
+        };
+        connection.update_totals(&mut self.server);
+        if connection.unpause_watches() {
+            replica.watchers.resume(id);
+        }
+        self.schedule(id, next, replica);
     }
 
     /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
