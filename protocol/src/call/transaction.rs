@@ -199,8 +199,9 @@ impl Part {
     }
 
     fn call<'b>(&mut self, database: u8, arguments: impl ExactSizeIterator<Item = &'b [u8]>) {
-        // Reserve space for several short commands to avoid repeated reallocation.
-        self.bytes.reserve(if self.count == 0 { 1024 } else { 0 });
+        // Reserve space for several short commands to avoid repeated reallocation. From 1 KiB on,
+        // mimalloc may free the block's page after each transaction, and set up a new one.
+        self.bytes.reserve(if self.count == 0 { 768 } else { 0 });
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         let call = Call::encode(database, arguments, &mut self.bytes);
