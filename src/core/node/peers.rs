@@ -1,8 +1,8 @@
 //! Passes the messages of other members to their handlers, and reacts to Raft's transitions.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::{Append, Message};
+use kvorum_protocol::{Batch, NodeId};
 use kvorum_state::State;
 
 use crate::duties::documents::DocumentDeleter;
@@ -170,7 +170,58 @@ impl Node {
 fn replaces_committed(raft: &Raft, append: &Append) -> bool {
     let log = raft.log();
     let firsts = append.batches.iter().map(|it| (it.header().first_index, it.header().term));
-    firsts
+    let has_other_term = firsts
         .chain([(append.prev, append.prev_term)])
-        .any(|(index, term)| index <= log.committed() && log.terms().term_at(index) != Some(term))
+        .any(|(index, term)| index <= log.committed() && log.terms().term_at(index) != Some(term));
+    // Such a voter may also have used a term twice. Then only the checksums differ.
+    let next = log.committed().next();
+    let own_crc = || log.batch_with(next).map_or(log.end().crc, |it| it.header().prev_crc);
+    let mut headers = append.batches.iter().map(Batch::header);
+    has_other_term || headers.any(|it| it.first_index == next && it.prev_crc != own_crc())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::{
+        BatchBuilder, Command, LogIndex, LogTimeMs, Member, MemberList, Op, Role, Term,
+    };
+
+    use super::*;
+    use crate::{Disagreement, Instant, LogEnd, NodeConfig, Recovery};
+
+    /// Returns a batch of term 2 with one SET, and the end of its log.
+    fn batch_after(end: LogEnd, value: &[u8]) -> (Batch, LogEnd) {
+        let mut builder = BatchBuilder::new(end.index.next());
+        builder.push(&Command::new(Op::Set { key: b"k", value }));
+        let batch = builder.seal(Term(2), LogTimeMs(1), end.crc).unwrap();
+        let end = LogEnd::of(batch.header());
+        (batch, end)
+    }
+
+    #[test]
+    fn a_fork_is_noticed_if_a_voter_has_forgotten_a_term_and_used_it_again() {
+        let now = Now { monotonic: Instant::default(), wall_ms: 1 };
+        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
+        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
+        let append = |term, prev: LogEnd, commit: LogIndex, batches| {
+            let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
+            Message::Append(Append { term, prev, prev_term, commit, batches })
+        };
+        for has_uncommitted in [false, true] {
+            let config = NodeConfig::new(NodeId(1), members.clone());
+            let mut node = Node::new(config, Recovery::new(7), 1 << 30);
+            let start = *node.raft().log().end();
+            let (paid, committed) = batch_after(start, b"paid");
+            let mut batches = vec![paid];
+            batches.extend(has_uncommitted.then(|| batch_after(committed, b"shipped").0));
+            node.receive(&now, NodeId(2), append(2, start, committed.index, batches)).unwrap();
+            assert_eq!(node.raft().log().committed(), committed.index);
+            assert!(node.take_disagreement().is_none());
+
+            let (_, other) = batch_after(start, b"open");
+            let next = append(3, other, other.index, vec![batch_after(other, b"closed").0]);
+            node.receive(&now, NodeId(3), next).unwrap_err();
+            std::assert_matches!(node.take_disagreement(), Some(Disagreement::Forked { .. }));
+        }
+    }
 }
