@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use crate::support::certificates::Certificates;
 use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
+use crate::support::until;
 
 /// Returns the exit code, and standard output followed by standard error.
 fn run(line: &str, variables: &[(&str, &str)]) -> (i32, String) {
@@ -51,7 +52,11 @@ fn a_url_carries_credentials_and_status_names_what_is_missing() {
     assert_eq!(run("get k", &[("KVORUM_SERVERS", &url)]), (0, "v\n".into()));
     let (code, text) = run(&format!("-u {url} bench --requests 10 --warmup-seconds 0 -c 1"), &[]);
     assert!(code == 0 && !text.contains("cr@t"), "{text}");
-    let (code, text) = run(&format!("-u redis://:wrong@{address} status"), &[]);
+    // On a busy machine, the hash of a new password can outlast the timeout of the handshake.
+    let (code, text) = until("the server has checked the password", || {
+        let status = run(&format!("-u redis://:wrong@{address} status"), &[]);
+        Some(status).filter(|(_, text)| !text.contains("the server is not responding"))
+    });
     assert!(code == 1 && text.contains("(user default)") && !text.contains(":wrong"), "{text}");
     let (code, text) = run(&format!("status -u {address}"), &[]);
     assert!(code == 1 && text.contains("LOGIN_REQUIRED log in with --user"), "{text}");

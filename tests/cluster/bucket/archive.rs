@@ -350,9 +350,13 @@ mod long {
         let data = cluster.data(1).with_extension("copy");
         succeeds(Command::new("cp").arg("-a").args([&cluster.data(1), &data]));
         run(&cluster, "SET b 1");
-        bucket.heal();
+        // The copy's log must end within a segment, so an upload without that write still fails.
+        let whole = format!("log-{:016x}-", !cluster.node(1).status_number("commit"));
+        bucket.set_faults(move |it| {
+            let is_partial = it.path.contains("log-") && !it.path.contains(&whole);
+            (it.method == "PUT" && is_partial).then_some(Fault::Error(403, "AccessDenied"))
+        });
         await_archive(&cluster);
-        // The copy's log ends within a segment.
         let ranges = || bucket.command(&format!("wal ranges {ARCHIVE}")).arg(&data).run();
         assert_eq!(String::from_utf8_lossy(&ranges().stdout).lines().count(), 1);
         bucket.set_faults(|it| it.path.contains("log-").then_some(Fault::Error(403, "Offline")));
