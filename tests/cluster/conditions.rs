@@ -293,7 +293,11 @@ mod slow {
         }
         // The log holds this value, but the data does not.
         let unstored = "v".repeat(40_000_000);
-        assert_eq!(ask(&mut client, &format!("SETNX large0 {unstored}")), ":0");
+        let reply = ask(&mut client, &format!("SETNX large0 {unstored}"));
+        // On a busy machine it outlasts the quorum timeout. The next write is applied after it.
+        assert!(reply == ":0" || reply.starts_with("-INDOUBT the write timed out"), "{reply}");
+        until("it is applied", || (ask(&mut client, "SET next write") == "+OK").then_some(()));
+        assert_eq!(ask(&mut client, "STRLEN large0"), ":500000");
         let has_long_segment = || {
             let files = fs::read_dir(disk.path().join("data")).unwrap();
             files.filter_map(|it| it.ok()?.metadata().ok()).any(|it| it.len() > 40_000_000)
