@@ -53,11 +53,12 @@ fn a_url_carries_credentials_and_status_names_what_is_missing() {
     let (code, text) = run(&format!("-u {url} bench --requests 10 --warmup-seconds 0 -c 1"), &[]);
     assert!(code == 0 && !text.contains("cr@t"), "{text}");
     // On a busy machine, the hash of a new password can outlast the timeout of the handshake.
-    let (code, text) = until("the server has checked the password", || {
-        let status = run(&format!("-u redis://:wrong@{address} status"), &[]);
-        Some(status).filter(|(_, text)| !text.contains("the server is not responding"))
+    let text = until("the server has checked the password", || {
+        let (code, text) = run(&format!("-u redis://:wrong@{address} status"), &[]);
+        assert!(code == 1 && !text.contains(":wrong"), "{text}");
+        (!text.contains("the server is not responding")).then_some(text)
     });
-    assert!(code == 1 && text.contains("(user default)") && !text.contains(":wrong"), "{text}");
+    assert!(text.contains("(user default)"), "{text}");
     let (code, text) = run(&format!("status -u {address}"), &[]);
     assert!(code == 1 && text.contains("LOGIN_REQUIRED log in with --user"), "{text}");
     let (code, text) = run(&format!("export - -u {address}"), &[]);

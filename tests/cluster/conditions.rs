@@ -93,9 +93,12 @@ impl Ward {
                 address
             }));
             place.arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+            if !flags.iter().any(|flag| flag.starts_with("--quorum-timeout-ms")) {
+                place.arguments.push("--quorum-timeout-ms=2000".into());
+            }
         }
         let [http, memcached, consul, etcd] = ports.swap_remove(0);
-        let cluster = Cluster::prepare_at(places, 3, &["--quorum-timeout-ms=2000"]);
+        let cluster = Cluster::prepare_at(places, 3, &[]);
         Ward { cluster, http, memcached, consul, etcd }
     }
 
@@ -234,9 +237,9 @@ fn text_of(condition: Condition) -> String {
 }
 
 /// Starts nodes whose first has its data on a small disk.
-fn with_log_disk() -> Option<(Ward, SmallDisk)> {
+fn with_log_disk(flags: &[&str]) -> Option<(Ward, SmallDisk)> {
     let disk = disk::is_allowed().then(|| SmallDisk::new(160))?;
-    let mut ward = Ward::prepare(&[], &[]);
+    let mut ward = Ward::prepare(flags, flags);
     ward.cluster.keep_data_in(1, disk.path().join("data"));
     Some((ward.start(), disk))
 }
@@ -251,7 +254,7 @@ fn with_value_disk() -> Option<(Ward, SmallDisk)> {
 }
 
 fn log_disk_full(condition: Condition) {
-    let Some((ward, disk)) = with_log_disk() else { return };
+    let Some((ward, disk)) = with_log_disk(&[]) else { return };
     let ballast = disk.fill();
     ward.write_until(condition);
     ward.check_handover(condition);
@@ -286,18 +289,15 @@ mod slow {
 
     #[test]
     fn a_member_resumes_by_replacing_a_segment_that_a_large_write_has_enlarged() {
-        let Some((ward, disk)) = with_log_disk() else { return };
+        // On a busy machine, a write of 40 MB takes seconds.
+        let Some((ward, disk)) = with_log_disk(&["--quorum-timeout-ms=30000"]) else { return };
         let (mut client, value) = (ward.resp(2), "v".repeat(500_000));
         for key in 0..20 {
             assert_eq!(ask(&mut client, &format!("SET large{key} {value}")), "+OK");
         }
         // The log holds this value, but the data does not.
         let unstored = "v".repeat(40_000_000);
-        let reply = ask(&mut client, &format!("SETNX large0 {unstored}"));
-        // On a busy machine it outlasts the quorum timeout. The next write is applied after it.
-        assert!(reply == ":0" || reply.starts_with("-INDOUBT the write timed out"), "{reply}");
-        until("it is applied", || (ask(&mut client, "SET next write") == "+OK").then_some(()));
-        assert_eq!(ask(&mut client, "STRLEN large0"), ":500000");
+        assert_eq!(ask(&mut client, &format!("SETNX large0 {unstored}")), ":0");
         let has_long_segment = || {
             let files = fs::read_dir(disk.path().join("data")).unwrap();
             files.filter_map(|it| it.ok()?.metadata().ok()).any(|it| it.len() > 40_000_000)
@@ -328,7 +328,7 @@ fn no_inodes(condition: Condition) {
 }
 
 fn behind(condition: Condition) {
-    let Some((ward, disk)) = with_log_disk() else { return };
+    let Some((ward, disk)) = with_log_disk(&[]) else { return };
     let waiting = Waiting::start(&ward);
     let ballast = disk.fill();
     ward.write_until(Condition::LogDiskFull);
@@ -441,7 +441,7 @@ fn replication_paused(condition: Condition) {
 }
 
 fn log_disk_stalled(condition: Condition) {
-    let Some((ward, disk)) = with_log_disk() else { return };
+    let Some((ward, disk)) = with_log_disk(&[]) else { return };
     let frozen = disk.freeze();
     ward.write_until(condition);
     ward.cluster.leader_of(&[2, 3]);
