@@ -173,55 +173,64 @@ fn replaces_committed(raft: &Raft, append: &Append) -> bool {
     let has_other_term = firsts
         .chain([(append.prev, append.prev_term)])
         .any(|(index, term)| index <= log.committed() && log.terms().term_at(index) != Some(term));
-    // Such a voter may also have used a term twice. Then only the checksums differ.
-    let next = log.committed().next();
-    let own_crc = || log.batch_with(next).map_or(log.end().crc, |it| it.header().prev_crc);
+    // A voter that has lost data can reuse a term. Then only the checksums or the batches differ.
+    let end = log.committed_end();
+    let next = end.index.next();
     let mut headers = append.batches.iter().map(Batch::header);
-    has_other_term || headers.any(|it| it.first_index == next && it.prev_crc != own_crc())
+    let holder = headers.find(|it| (it.first_index..=it.last_index()).contains(&next));
+    has_other_term || holder.is_some_and(|it| (it.first_index, it.prev_crc) != (next, end.crc))
 }
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::{
-        BatchBuilder, Command, LogIndex, LogTimeMs, Member, MemberList, Op, Role, Term,
-    };
+    use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Member, MemberList, Op, Role, Term};
 
     use super::*;
     use crate::{Disagreement, Instant, LogEnd, NodeConfig, Recovery};
 
-    /// Returns a batch of term 2 with one SET, and the end of its log.
-    fn batch_after(end: LogEnd, value: &[u8]) -> (Batch, LogEnd) {
+    /// Returns a batch with one SET for each value, and the end of its log.
+    fn batch_after(end: LogEnd, term: u64, values: &[&[u8]]) -> (Batch, LogEnd) {
         let mut builder = BatchBuilder::new(end.index.next());
-        builder.push(&Command::new(Op::Set { key: b"k", value }));
-        let batch = builder.seal(Term(2), LogTimeMs(1), end.crc).unwrap();
+        for value in values {
+            builder.push(&Command::new(Op::Set { key: b"k", value }));
+        }
+        let batch = builder.seal(Term(term), LogTimeMs(1), end.crc).unwrap();
         let end = LogEnd::of(batch.header());
         (batch, end)
     }
 
     #[test]
-    fn a_fork_is_noticed_if_a_voter_has_forgotten_a_term_and_used_it_again() {
+    fn a_fork_with_a_reused_term_is_detected() {
         let now = Now { monotonic: Instant::default(), wall_ms: 1 };
         let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
         let members = MemberList::new((1..=3).map(member).collect()).unwrap();
-        let append = |term, prev: LogEnd, commit: LogIndex, batches| {
+        let new =
+            || Node::new(NodeConfig::new(NodeId(1), members.clone()), Recovery::new(7), 1 << 30);
+        let start = *new().raft().log().end();
+        let (paid, committed) = batch_after(start, 2, &[b"paid"]);
+        let append = |term, prev: LogEnd, batches| {
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
-            Message::Append(Append { term, prev, prev_term, commit, batches })
+            Message::Append(Append { term, prev, prev_term, commit: committed.index, batches })
         };
-        for has_uncommitted in [false, true] {
-            let config = NodeConfig::new(NodeId(1), members.clone());
-            let mut node = Node::new(config, Recovery::new(7), 1 << 30);
-            let start = *node.raft().log().end();
-            let (paid, committed) = batch_after(start, b"paid");
-            let mut batches = vec![paid];
-            batches.extend(has_uncommitted.then(|| batch_after(committed, b"shipped").0));
-            node.receive(&now, NodeId(2), append(2, start, committed.index, batches)).unwrap();
-            assert_eq!(node.raft().log().committed(), committed.index);
-            assert!(node.take_disagreement().is_none());
+        let (_, other) = batch_after(start, 2, &[b"open"]);
+        // Where the next leader continues, its batch's term and values, and whether that is a fork.
+        let cases: [(LogEnd, u64, &[&[u8]], bool); 3] = [
+            (other, 2, &[b"closed"], true),
+            (start, 2, &[b"open", b"closed"], true),
+            (committed, 3, &[b"returned"], false),
+        ];
+        for (prev, term, values, is_fork) in cases {
+            for uncommitted in [None, Some(batch_after(committed, 2, &[b"shipped"]).0)] {
+                let mut node = new();
+                let batches = [paid.clone()].into_iter().chain(uncommitted).collect();
+                node.receive(&now, NodeId(2), append(2, start, batches)).unwrap();
+                assert_eq!(node.raft().log().committed(), committed.index);
 
-            let (_, other) = batch_after(start, b"open");
-            let next = append(3, other, other.index, vec![batch_after(other, b"closed").0]);
-            node.receive(&now, NodeId(3), next).unwrap_err();
-            std::assert_matches!(node.take_disagreement(), Some(Disagreement::Forked { .. }));
+                let next = append(3, prev, vec![batch_after(prev, term, values).0]);
+                assert_eq!(node.receive(&now, NodeId(3), next).is_err(), is_fork);
+                let stops = matches!(node.take_disagreement(), Some(Disagreement::Forked { .. }));
+                assert_eq!(stops, is_fork, "{values:?}");
+            }
         }
     }
 }
