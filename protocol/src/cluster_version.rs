@@ -282,6 +282,8 @@ rules! {
         checks_index_paths,
         /// `COMMAND DOCS` and the `HELP` subcommands return empty replies in scripts.
         hides_help_from_scripts,
+        /// A plain `SET` or `MSET` is refused where it is applied, if a limit is reached there.
+        checks_sets_on_apply,
     }
 }
 

@@ -86,6 +86,11 @@ impl SessionSequence {
     /// names the process that has forwarded a write, and the write is applied without a lookup.
     pub const FORWARDED: u64 = 1 << 63;
 
+    /// Marks a write that the leader may acknowledge before it is committed, and that no limit
+    /// refuses later. It is applied like a forwarded write.
+    pub const ACKNOWLEDGED: SessionSequence =
+        SessionSequence { session: u64::MAX, sequence: u64::MAX };
+
     /// Whether this identifies a forwarded write.
     #[inline]
     #[must_use]

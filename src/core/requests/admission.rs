@@ -116,6 +116,8 @@ impl Admission {
             shards.admit_to_slots(replicated, now, command)?;
         }
         replicated.log_subscribers_for(command);
+        let acknowledged = acknowledged(command);
+        let command = if sender == Sender::EarlyClient { &acknowledged } else { command };
         // Seal before checking the capacity: each record needs its own header and padding.
         if replicated.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
             replicated.seal_open(now);
@@ -201,7 +203,11 @@ impl Admission {
         inject_bug!(replicated, SessionAnswersBeforeCommit, may_be_retried = false);
         // An entry of an earlier leader may give the write's slot away.
         let may_be_moved = || replicated.state.store.slots.is_sharded() && !replicated.is_ready();
-        let may_be_refused = || may_be_moved() || self.may_be_read_only(replicated);
+        let may_be_refused = || {
+            may_be_moved()
+                || self.may_be_read_only(replicated)
+                || !acknowledged(command).fits_in_entry()
+        };
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
         inject_bug!(replicated, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
         Ok(match quorum {
@@ -213,6 +219,12 @@ impl Admission {
             Quorum::Count(_) => Needed::Count(voters),
         })
     }
+}
+
+/// Returns the entry of a write that is answered before it is committed.
+#[inline(always)]
+fn acknowledged<'a>(command: &Command<'a>) -> Command<'a> {
+    Command { session: Some(SessionSequence::ACKNOWLEDGED), op: command.op }
 }
 
 /// Returns the reason why the log takes no write now, however short.

@@ -87,6 +87,12 @@ impl PendingWrites {
         }
     }
 
+    /// Whether a write that needs these copies can be answered before it is committed.
+    #[inline(always)]
+    pub fn is_early(&self, needed: Needed) -> bool {
+        matches!(needed, Needed::Count(voters) if voters < self.majority)
+    }
+
     /// Queues the write at `index` until it has the `needed` durable copies.
     #[inline(always)]
     pub fn push(&mut self, index: LogIndex, needed: Needed, to: ReplyTo, deadline: Instant) {
@@ -95,7 +101,7 @@ impl PendingWrites {
             Needed::Majority => None,
             Needed::Count(voters) => Some(voters),
         };
-        let is_early = voters.is_some_and(|voters| voters < self.majority);
+        let is_early = self.is_early(needed);
         let write = PendingWrite { index, to, deadline, voters, is_early, answer: None };
         let queue = match voters {
             Some(voters) if voters != self.majority => self.other_queue(voters),

@@ -102,7 +102,8 @@ impl Requests {
         if needed != Needed::Majority && self.kept_replies.are_full() {
             return replicated.delay(Delay::Replication);
         }
-        let sender = Sender::Client;
+        let sender =
+            if self.writes.is_early(needed) { Sender::EarlyClient } else { Sender::Client };
         match self.admission.append_write(replicated, shards, now, command, principal, sender) {
             Ok(index) => {
                 let timeout = options.timeout.unwrap_or(replicated.config.quorum_timeout);

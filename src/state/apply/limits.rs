@@ -2,17 +2,16 @@
 //!
 //! The leader cannot predict how much a command such as COPY or EVAL will store. So it records its
 //! limits in each batch, and every node compares them with the same two sizes before it runs a
-//! command. Plain SETs are not compared: the leader has counted their size, and may have
-//! acknowledged them already.
+//! command.
 
 use std::collections::BTreeSet;
 
 use kvorum_commands::keyspace::{DataLimit, Keyspace};
 use kvorum_commands::{EvictionPolicy, MemoryNeed, has_database};
-use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
 use kvorum_protocol::command::{Reason, Removed};
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::{Op, SessionSequence};
 
 use super::{Entry, Parts, remove};
 use crate::database_limits::database_end;
@@ -48,6 +47,22 @@ pub(super) fn refuses_for_memory(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bo
         refuses_at_limit(parts, entry, need)
     };
     is_refused || !parts.store.limits.is_empty() && refuses_in_databases(parts, entry)
+}
+
+/// Like [`refuses_for_memory`], for a plain `SET` or `MSET`.
+///
+/// In a cache, it always runs. The leader has counted its size, and knows better which keys are in
+/// use than an eviction here.
+#[inline(always)]
+pub(super) fn refuses_set(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
+    let is_cache = match parts.store.limits.get(0) {
+        Some(limit) => limit.evicts(),
+        None => entry.memory_limit.get().is_some_and(|(action, _)| action != WhenFull::Refuse),
+    };
+    !is_cache
+        && parts.metadata.rules().checks_sets_on_apply
+        && entry.command.session != Some(SessionSequence::ACKNOWLEDGED)
+        && refuses_for_memory(parts, entry)
 }
 
 /// Like [`refuses_for_memory`], for the limits of the databases that an entry has selected.

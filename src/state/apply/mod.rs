@@ -35,7 +35,7 @@ use crate::store::{HashSecret, Store, Tombstones, tier};
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
 pub use limits::floor_reserve;
-use limits::{refuses_for_memory, refuses_growth};
+use limits::{refuses_for_memory, refuses_growth, refuses_set};
 use rewind::rewind;
 
 /// Applies `entry`, whose log time is `time`. A command leaves its reply in [`State::reply`]. The
@@ -264,6 +264,10 @@ fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let index = entry.index;
     match entry.command.op {
+        Op::Set { .. } | Op::SetMany(_) if refuses_set(parts, entry) => {
+            parts.history.note_nothing(index);
+            Applied::MemoryFull
+        }
         Op::Set { key, value } => {
             // Watchers get the set event from the entry itself.
             parts.writer(index).write(key, |store, version, db_index| {

@@ -12,7 +12,9 @@ use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::membership::{MemberList, Role};
 use kvorum_protocol::shards::{Envelope, Message as _, Step};
 use kvorum_protocol::text::Escaped;
-use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, Lsn, NodeId, Op, Term, batch};
+use kvorum_protocol::{
+    Batch, BatchHeader, Command, LogIndex, Lsn, NodeId, Op, SessionSequence, Term, batch,
+};
 
 use super::error::{Fault, WalError};
 use super::identity::IDENTITY_NAME;
@@ -465,7 +467,7 @@ fn print_entry(out: &mut dyn Write, index: LogIndex, command: &Command<'_>) -> i
             }
         }
     }
-    if let Some(session) = command.session {
+    if let Some(session) = command.session.filter(|it| *it != SessionSequence::ACKNOWLEDGED) {
         write!(out, " session={} sequence={}", session.session, session.sequence)?;
     }
     writeln!(out)

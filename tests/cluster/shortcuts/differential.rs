@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{Member, last_index};
+use super::{Member, last_index, number};
 use crate::support::SetOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::resp::{Resp, ask};
@@ -44,6 +44,7 @@ const STEPS: &[&str] = &[
     // Two of these values exceed the limit.
     "SETRANGE large:V 5000000 x",
     "SETRANGE large:1 5000000 x,SETRANGE large:2 5000000 x,SET K V NX",
+    "SETRANGE large:1 5000000 x,SETRANGE large:2 5000000 x,SET K V,MSET K V other V",
     "DEL large:V,SET K V NX",
     "DEL large:1 large:2",
     "EVAL return(redis.call('DEL','large:1')) 0,SET K V",
@@ -52,7 +53,8 @@ const STEPS: &[&str] = &[
 /// How a client sends its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// Each command waits for its reply, and a `PING` after it rules out a dry run.
+    /// Each command waits for its reply, so no read is pinned, and a `PING` after it rules out a
+    /// dry run. These go to the leader, so no follower commits them first.
     WithoutShortcuts,
     /// Each command waits for its reply.
     OneByOne,
@@ -76,10 +78,6 @@ fn draw(seed: u64) -> Vec<Vec<String>> {
                     _ => word.to_owned(),
                 });
                 pipeline.push(Vec::from_iter(words).join(" "));
-            }
-            // A plain `SET` counts a pending `SETRANGE` only with the size of its request.
-            if pipeline.iter().any(|line| line.starts_with("SETRANGE")) {
-                break;
             }
         }
     }
@@ -220,6 +218,23 @@ mod long {
                 assert_eq!(client.pipeline(&["DEL new", "SETRANGE old 7000000 x"])[1], ":7000001 ");
                 assert_eq!(client.pipeline(&["DEL old", &write]).concat(), ":1 +OK ", "{member:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_set_is_stored_if_and_only_if_it_is_acknowledged() {
+        let fill = ["SETRANGE large:1 5000000 x", "SETRANGE large:2 5000000 x"];
+        for quorum in ["majority", "1"] {
+            let flag = format!("--write-quorum={quorum}");
+            let (cluster, id) = Member::Leader.start(&[&FLAGS[..], &[&flag]].concat());
+            let [mut client, mut listener] = [(); 2].map(|()| Resp::connect(cluster.address(id)));
+            ask(&mut listener, "SUBSCRIBE __keyspace@0__:key");
+            let reply = client.pipeline(&[fill[0], fill[1], "SET key 1"]).swap_remove(2);
+            let is_stored = reply == "+OK ";
+            assert!(reply.starts_with("-OOM") || is_stored && quorum == "1", "{quorum}: {reply}");
+            let replies = client.pipeline(&["DEL large:1", "INCR key"]);
+            assert_eq!(number(&replies[1]), 1 + i64::from(is_stored), "{quorum}");
+            assert!(listener.next().ends_with(if is_stored { " set " } else { " incrby " }));
         }
     }
 

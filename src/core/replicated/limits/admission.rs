@@ -24,11 +24,13 @@ use crate::replicated::ReplicatedState;
 /// The floor is assumed to take at most this multiple of its [`Size`].
 const FLOOR_FACTOR_MAX: u64 = 4;
 
-/// The origin of a write, which determines how soon it waits for an eviction.
+/// The origin of a write, which determines how the limits apply to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
     /// A client of this node.
     Client,
+    /// A client of this node that gets its reply before the commit, so only the leader can refuse.
+    EarlyClient,
     /// A follower's queue, in which it delays the writes of all clients.
     Queue,
 }
