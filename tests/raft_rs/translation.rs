@@ -194,7 +194,8 @@ pub fn to_ours(
         MessageType::MsgAppend => {
             let batches = theirs.entries.iter().map(|entry| dictionary.batch(entry)).collect();
             let commit = LogIndex(theirs.commit);
-            Message::Append(Append { term, prev: index, prev_term: log_term, commit, batches })
+            let (prev, prev_term) = (index, log_term);
+            Message::Append(Append { term, prev, prev_term, prev_crc: None, commit, batches })
         }
         MessageType::MsgAppendResponse if theirs.reject => {
             let (hint, hint_term) = (LogIndex(theirs.reject_hint), log_term);

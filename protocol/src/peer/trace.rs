@@ -136,7 +136,7 @@ impl fmt::Display for Notice {
 
 /// `entries` names the first and the last one; without any it is missing.
 fn fmt_append(append: &Append, from: NodeId, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let Append { term, prev, prev_term, commit, batches } = append;
+    let Append { term, prev, prev_term, commit, batches, .. } = append;
     write!(f, "APPEND term={term} leader={from} prev={prev}/{prev_term} commit={commit}")?;
     if let (Some(first), Some(last)) = (batches.first(), batches.last()) {
         write!(f, " entries={}..{}", first.header().first_index, last.header().last_index())?;

@@ -208,12 +208,10 @@ pub enum Disagreement {
         /// The majority's hash.
         majority: u64,
     },
-    /// The leader lacks entries that this node has committed. This node must stop immediately.
+    /// The leader lacks entries of this node that may be acknowledged. This node must stop at once.
     Forked {
         /// The leader.
         leader: NodeId,
-        /// This node's commit index.
-        committed: LogIndex,
     },
     /// No hash has a majority, so the correct state is unknown.
     Split {
@@ -234,12 +232,11 @@ impl std::fmt::Display for Disagreement {
                 "the state of this node differs from that of the majority: at index {index} its \
                  hash is {own:016x}, theirs {majority:016x}"
             ),
-            Disagreement::Forked { leader, committed } => write!(
+            Disagreement::Forked { leader } => write!(
                 f,
-                "leader {leader} lacks writes that this node has committed, up to index \
-                 {committed}, because a voter has lost data (an old copy, or a disk that has \
-                 lost synced writes); first copy this directory, from which kvorum restore can \
-                 read those writes"
+                "leader {leader} lacks writes that this node has, because a voter has lost data \
+                 (an old copy, or a disk that has lost synced writes); first copy this \
+                 directory, from which kvorum restore can read those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,
@@ -310,8 +307,8 @@ impl StateHashes {
     }
 
     /// Records that the leader's log has replaced entries up to `committed`.
-    pub(crate) fn on_fork(&mut self, leader: NodeId, committed: LogIndex) {
-        self.disagreement = Some(Disagreement::Forked { leader, committed });
+    pub(crate) fn on_fork(&mut self, leader: NodeId) {
+        self.disagreement = Some(Disagreement::Forked { leader });
     }
 
     /// Takes the unreported state mismatch, if any.

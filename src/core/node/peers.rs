@@ -112,11 +112,11 @@ impl Node {
             Message::ForwardReport(report) => {
                 self.requests.forwarding.on_forward_report(&mut self.replicated, from, report)
             }
-            Message::Append(append) if replaces_committed(&self.replicated.raft, &append) => {
+            Message::Append(append) if is_fork(&self.replicated.raft, &append) => {
                 self.replicated.raft.follow(from)?;
                 // If the leader is the only voter, it is the old copy, and the shell rejects it.
                 if self.replicated.raft.voters() != [from] {
-                    self.hashes.on_fork(from, self.replicated.raft.log().committed());
+                    self.hashes.on_fork(from);
                 }
                 return Err(Violation("it contradicts committed entries"));
             }
@@ -165,20 +165,23 @@ impl Node {
     }
 }
 
-/// Whether the leader has another entry, or none, at a committed index. Leader completeness rules
-/// that out, unless one of its voters has lost entries while no member could notice it.
-fn replaces_committed(raft: &Raft, append: &Append) -> bool {
+/// Whether the leader contradicts a committed entry, or an entry with the same index and term. Raft
+/// rules out both, unless a voter has lost data while no member could notice it. Such a voter can
+/// reuse a term, so even this node's uncommitted entries may have been acknowledged.
+fn is_fork(raft: &Raft, append: &Append) -> bool {
     let log = raft.log();
-    let firsts = append.batches.iter().map(|it| (it.header().first_index, it.header().term));
-    let has_other_term = firsts
-        .chain([(append.prev, append.prev_term)])
-        .any(|(index, term)| index <= log.committed() && log.terms().term_at(index) != Some(term));
-    // A voter that has lost data can reuse a term. Then only the checksums or the batches differ.
-    let end = log.committed_end();
-    let next = end.index.next();
+    let contradicts = |index, term, crc: Option<u32>| match log.terms().term_at(index) {
+        own if own != Some(term) => index <= log.committed(),
+        _ => crc.zip(log.crc_at(index)).is_some_and(|(theirs, own)| theirs != own),
+    };
     let mut headers = append.batches.iter().map(Batch::header);
-    let holder = headers.find(|it| (it.first_index..=it.last_index()).contains(&next));
-    has_other_term || holder.is_some_and(|it| (it.first_index, it.prev_crc) != (next, end.crc))
+    let prev_crc = append.prev_crc.or(headers.clone().next().map(|first| first.prev_crc));
+    contradicts(append.prev, append.prev_term, prev_crc)
+        || headers.any(|it| {
+            // The log has the checksum of its last committed batch, even if no longer the batch.
+            let committed = log.committed().clamp(it.first_index, it.last_index());
+            [it.first_index, committed].iter().any(|at| contradicts(*at, it.term, Some(it.crc)))
+        })
 }
 
 #[cfg(test)]
@@ -199,18 +202,56 @@ mod tests {
         (batch, end)
     }
 
+    fn new() -> Node {
+        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
+        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
+        Node::new(NodeConfig::new(NodeId(1), members), Recovery::new(7), 1 << 30)
+    }
+
+    #[test]
+    fn a_fork_beyond_the_commit_index_is_detected_before_a_commit() {
+        let now = Now { monotonic: Instant::default(), wall_ms: 1 };
+        let start = *new().raft().log().end();
+        let (paid, own) = batch_after(start, 2, &[b"paid"]);
+        let append = |term, prev: LogEnd, prev_crc, commit, batches| {
+            let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
+            Message::Append(Append { term, prev, prev_term, prev_crc, commit, batches })
+        };
+        let (open, other) = batch_after(start, 2, &[b"open"]);
+        let (longer, longer_end) = batch_after(start, 2, &[b"paid", b"returned"]);
+        let next = |end| vec![batch_after(end, 3, &[b"closed"]).0];
+        // Where the next leader continues, what it sends, and whether that is a fork.
+        let cases = [
+            (own, Some(own.crc), Vec::new(), false),
+            (own, None, next(own), false),
+            (start, None, vec![paid.clone()], false),
+            (start, None, next(start), false),
+            (other, Some(other.crc), Vec::new(), true),
+            (own, Some(longer_end.crc), Vec::new(), true),
+            (other, None, next(other), true),
+            (start, None, vec![open], true),
+            (start, None, vec![longer], true),
+        ];
+        for (at, (prev, crc, batches, is_fork)) in cases.into_iter().enumerate() {
+            let mut node = new();
+            let first = append(2, start, None, start.index, vec![paid.clone()]);
+            node.receive(&now, NodeId(2), first).unwrap();
+            let result = node.receive(&now, NodeId(3), append(3, prev, crc, own.index, batches));
+            let stops = matches!(node.take_disagreement(), Some(Disagreement::Forked { .. }));
+            assert_eq!((result.is_err(), stops), (is_fork, is_fork), "case {at}");
+            assert_eq!(node.raft().log().committed() == start.index, is_fork, "case {at}");
+        }
+    }
+
     #[test]
     fn a_fork_with_a_reused_term_is_detected() {
         let now = Now { monotonic: Instant::default(), wall_ms: 1 };
-        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
-        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
-        let new =
-            || Node::new(NodeConfig::new(NodeId(1), members.clone()), Recovery::new(7), 1 << 30);
         let start = *new().raft().log().end();
         let (paid, committed) = batch_after(start, 2, &[b"paid"]);
         let append = |term, prev: LogEnd, batches| {
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
-            Message::Append(Append { term, prev, prev_term, commit: committed.index, batches })
+            let commit = committed.index;
+            Message::Append(Append { term, prev, prev_term, prev_crc: None, commit, batches })
         };
         let (_, other) = batch_after(start, 2, &[b"open"]);
         // Where the next leader continues, its batch's term and values, and whether that is a fork.

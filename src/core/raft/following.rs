@@ -100,7 +100,7 @@ impl Following {
         from: NodeId,
         append: Append,
     ) -> Result<(), Violation> {
-        let Append { prev, prev_term, commit, batches, term } = append;
+        let Append { prev, prev_term, commit, batches, term, .. } = append;
         if batches.iter().any(|batch| batch.header().term > term) {
             return Err(Violation("it contains entries of a later term"));
         }
@@ -198,10 +198,6 @@ impl Following {
 
     pub(super) fn on_heartbeat(&mut self, local: &mut Local, commit: LogIndex, round: u64) {
         self.owes_ack = true;
-        // Only the leader has sent entries of this term. They may be from before a restart.
-        if local.log.end().term == local.election.term() {
-            self.matched = self.matched.max(local.log.end().index);
-        }
         self.round = self.round.max(round);
         self.commit_up_to(local, commit);
     }
@@ -221,6 +217,17 @@ impl Following {
         }
     }
 
+    /// Returns the round for an acknowledgement. It is 0 while that may omit entries which only
+    /// this node has [committed](super::announcing), before a repair or a restart.
+    pub(super) fn confirmed_round(&self, local: &Local) -> u64 {
+        let (term, log) = (local.election.term(), &local.log);
+        let is_short = log.durable_claim().term == term && log.lost_until() > log.synced();
+        // Even entries of this term count only once an Append has compared their checksums.
+        let is_unmatched =
+            log.end().term == term && log.end().index > self.matched.max(self.leader_commit);
+        if is_short || is_unmatched { 0 } else { self.round }
+    }
+
     /// Sends an acknowledgement if the leader expects one or more entries are durable.
     fn acknowledge(&mut self, local: &mut Local) {
         let Some(leader) = local.election.leader() else { return };
@@ -234,11 +241,7 @@ impl Following {
         self.owes_ack = false;
         self.acked_durable = durable;
         self.confirmed = confirmed;
-        let (term, claim) = (local.election.term(), local.log.durable_claim());
-        // A repair may have removed entries that only this node has committed. A new round would
-        // tell the leader that there are none.
-        let is_short = claim.term == term && local.log.lost_until() > local.log.synced();
-        let round = if is_short { 0 } else { self.round };
+        let (term, round) = (local.election.term(), self.confirmed_round(local));
         local.send(leader, Message::Ack { term, round, matched, durable });
         confirmed.into_iter().for_each(|frame| local.notify(leader, frame));
         local.send_clock(&[leader]);

@@ -51,7 +51,7 @@ impl Raft {
         }
         let following = &self.following;
         let (round, matched, durable) =
-            (following.round, following.matched, following.acked_durable);
+            (following.confirmed_round(&self.local), following.matched, following.acked_durable);
         let message = Message::Ack { term, round, matched, durable };
         Some(Keepalive { to: Some(self.local.election.leader()?), message })
     }

@@ -533,6 +533,13 @@ impl Log {
         self.position(index).map(|at| &self.tail[at])
     }
 
+    /// Returns the checksum of the batch that holds an entry, if that is known without the disk.
+    pub fn crc_at(&self, index: LogIndex) -> Option<u32> {
+        let own = self.batch_with(index).map(|batch| batch.header().crc);
+        own.or_else(|| self.batch_with(index.next()).map(|next| next.header().prev_crc))
+            .or((index == self.committed.index).then_some(self.committed.crc))
+    }
+
     /// The batches in memory from the one that holds `index` on; none when it is not in memory.
     pub fn batches_from(&self, index: LogIndex) -> impl Iterator<Item = &Batch> {
         let start = self.position(index).unwrap_or(self.tail.len());

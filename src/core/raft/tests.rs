@@ -469,6 +469,41 @@ fn an_uncertain_voter_does_not_count_for_a_read_quorum() {
 }
 
 #[test]
+fn a_restarted_follower_relies_on_its_entries_only_after_the_leader_has_probed_them() {
+    let mut cluster = Cluster::elected();
+    let (leader, id, now) = (cluster.leader(), cluster.followers()[0], cluster.now);
+    let index = cluster.propose(leader);
+    cluster.run();
+    let term = cluster.member(id).term();
+    let own = cluster.member(id).log();
+    let (end, terms) = (*own.end(), own.terms().clone());
+    let uncommitted = own.batches_from(LogIndex(1)).cloned().collect();
+    let log = LogStart { end, terms, uncommitted, ..LogStart::default() };
+    let raft = cluster.member(id);
+    *raft = start_with(id, SyncSetting::default(), Stored { log, term, ..Stored::default() });
+    // The last entry may have been committed here, so only a leader that has it too gets its round.
+    for (commit, confirmed) in [(LogIndex(index.0 - 1), 0), (index, 1)] {
+        let heartbeat = Message::Heartbeat { term, commit, round: 1 };
+        assert!(raft.accept(&now, leader, &heartbeat).unwrap());
+        raft.step(leader, heartbeat).unwrap();
+        raft.acknowledge();
+        let (matched, durable) = Default::default();
+        let ack = (leader, Message::Ack { term, round: confirmed, matched, durable });
+        assert!(std::mem::take(&mut raft.ready().messages).contains(&ack));
+        assert_eq!(raft.log().committed(), LogIndex(0));
+    }
+    // The leader has not begun that round.
+    raft.following.round = 0;
+    cluster.member(leader).set_version_of(id, kvorum_protocol::cluster_version::NEWEST);
+    cluster.member(leader).member_connected(&now, id);
+    cluster.member(leader).replicate(true);
+    let is_probe = |it: &(_, Message)| matches!(&it.1, Message::Append(probe) if probe.prev_crc == Some(end.crc));
+    assert!(cluster.member(leader).ready().messages.iter().any(is_probe));
+    cluster.run();
+    cluster.assert_converged(leader);
+}
+
+#[test]
 fn a_majority_of_repaired_voters_elects_no_leader_without_their_entries() {
     let (term, index) = (Term(1), LogIndex(5000));
     let mut cluster = Cluster::new(|id| {

@@ -72,9 +72,9 @@ pub fn members(node: &Node) -> String {
 }
 
 pub fn command(command: &Command<'_>) -> String {
-    let session = command.session.map(|name| {
-        let SessionSequence { session, sequence } = name;
-        format!(" session={session} sequence={sequence}")
+    let session = command.session.map(|name| match name {
+        SessionSequence::ACKNOWLEDGED => " acknowledged".to_owned(),
+        SessionSequence { session, sequence } => format!(" session={session} sequence={sequence}"),
     });
     change(&command.op) + &session.unwrap_or_default()
 }

@@ -78,7 +78,7 @@ pub fn words(message: &Message) -> String {
             format!("VOTE_REQUEST term={term} last={last}@{last_term} transfer={is_transfer}")
         }
         Message::VoteReply { term, granted } => format!("VOTE_REPLY term={term} granted={granted}"),
-        Message::Append(Append { term, prev, prev_term, commit, batches }) => {
+        Message::Append(Append { term, prev, prev_term, commit, batches, .. }) => {
             let batches: Vec<String> = batches
                 .iter()
                 .map(|batch| {

@@ -31,6 +31,7 @@ fn append(prev: u64, batches: usize, count: usize) -> Append {
         term: Term(9),
         prev: LogIndex(prev),
         prev_term: Term(u64::from(prev > 0)),
+        prev_crc: None,
         commit: LogIndex(prev),
         batches: Vec::new(),
     };
@@ -76,6 +77,7 @@ fn one_of_each() -> Vec<Message> {
         Message::VoteRequest { term, last, last_term, is_transfer: true },
         Message::VoteReply { term, granted: false },
         Message::Append(append(12, 2, 3)),
+        Message::Append(Append { prev_crc: Some(u32::MAX), ..append(12, 0, 0) }),
         Message::AppendReject {
             term,
             prev: LogIndex(20),
@@ -130,6 +132,7 @@ fn every_message_round_trips_and_prints_as_a_line() {
         "VOTE_REQUEST term=5 candidate=2 last=12 last_term=4 transfer=true",
         "VOTE_REPLY term=5 from=2 granted=false",
         "APPEND term=9 leader=2 prev=12/1 commit=12 entries=13..18 batches=2 bytes=192",
+        "APPEND term=9 leader=2 prev=12/1 commit=12 batches=0 bytes=0",
         "APPEND_REJECT term=5 from=2 prev=20 hint=12/4 repaired=true",
         "HEARTBEAT term=5 leader=2 commit=12 round=3",
         "ACK term=5 from=2 round=3 matched=14 durable=12",
