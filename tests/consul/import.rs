@@ -78,6 +78,17 @@ fn a_skipped_node_needs_a_flag() {
     import(&target, &format!("{} --skip-unsupported", theirs.address), 0, &["failed nodes"]);
 }
 
+#[test]
+fn a_skipped_check_of_a_whole_node_needs_a_flag() {
+    let checks = json!([{ "CheckID": "serfHealth", "Status": "passing" }, { "CheckID": "disk" }]);
+    let ((_source, theirs), (target, _)) = (node(&[]), node(&[]));
+    theirs
+        .put("catalog/register", json!({ "Node": "a", "Address": "127.0.0.2", "Checks": checks }));
+    import(&target, &theirs.address, 1, &["check \"disk\"", "--skip-unsupported"]);
+    let accepting = format!("{} --skip-unsupported", theirs.address);
+    import(&target, &accepting, 0, &["checks of whole nodes are not copied (1)"]);
+}
+
 mod programs {
     use super::*;
 

@@ -70,6 +70,7 @@ impl Catalog {
                 notify(&format!(
                     "skipped: check {check} of the whole node {node}; register it there again"
                 ));
+                summary.node_checks += 1;
             }
             for check in &mut checks {
                 if node.is_agent && check.is_frozen() {

@@ -55,6 +55,8 @@ pub struct Summary {
     pub checks: u64,
     /// The nodes that were skipped, because their agent has failed. Each was reported.
     pub failed_nodes: u64,
+    /// The checks of whole nodes that were skipped, because an agent runs them. Each was reported.
+    pub node_checks: u64,
     /// The Connect proxies and gateways, which are not copied.
     pub proxies: u64,
     /// Whether the source's keys changed during the copy.

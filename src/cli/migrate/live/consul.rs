@@ -71,6 +71,7 @@ fn check_omissions(flags: &ImportFlags, summary: &Summary) -> Result<(), Error> 
         (summary.held, "held locks become free, so stop their holders before the cutover"),
         (summary.ephemeral, "keys held by a session with Behavior=delete are not copied"),
         (summary.failed_nodes, "failed nodes are not copied"),
+        (summary.node_checks, "checks of whole nodes are not copied"),
         (summary.proxies, "Connect proxies and gateways are not copied"),
         (summary.unsupported, "some keys cannot be imported"),
     ];
