@@ -76,7 +76,9 @@ pub use classify::read_only::{
 };
 pub use classify::replies::Returned;
 pub use classify::values::each_needed_value;
-pub use classify::{may_need_all_keys, may_run_script, needs_sync, runs_keyless_script};
+pub use classify::{
+    document_writes, may_need_all_keys, may_run_script, needs_sync, runs_keyless_script,
+};
 pub use classify::{pause, reach};
 pub use command_error::{code_of_refusal, host_and_port};
 pub use connection::libraries::Workaround;

@@ -69,6 +69,8 @@ pub enum Refusal {
     DatabaseLimit,
     /// The build of a search index may need the remaining memory; not applied.
     IndexBuild,
+    /// A search index would need too much memory to add the document; not applied.
+    DocumentTooLarge,
     /// The disk is full; not applied.
     DiskFull,
     /// The write alone exceeds the disk limit; not applied.
@@ -156,7 +158,9 @@ impl Refusal {
                 ErrorCode::MemoryLimit
             }
             Refusal::DiskFull | Refusal::LargerThanDisk | Refusal::NoInodes => ErrorCode::DiskFull,
-            Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
+            Refusal::ReplyTooLarge | Refusal::RequestTooLarge | Refusal::DocumentTooLarge => {
+                ErrorCode::TooLarge
+            }
         }
     }
 
@@ -190,6 +194,10 @@ impl Refusal {
             Refusal::IndexBuild => {
                 "the build of a search index may need the remaining memory, not applied; try again \
                  later (see INFO search)"
+            }
+            Refusal::DocumentTooLarge => {
+                "the document needs more memory than the leader has for indexing it, not applied; \
+                 split the document, or add memory"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; start any voter that is down, or \
@@ -258,7 +266,7 @@ impl From<Refusal> for kvorum_etcd::Error {
             Refusal::Denied => Self::PermissionDenied,
             Refusal::Busy | Refusal::Delayed(_) | Refusal::IndexBuild => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,
-            Refusal::RequestTooLarge => Self::RequestTooLarge,
+            Refusal::RequestTooLarge | Refusal::DocumentTooLarge => Self::RequestTooLarge,
             Refusal::QuorumTimeout | Refusal::ReadTimeout | Refusal::DelayedAtLeader(_) => {
                 Self::Timeout
             }

@@ -42,6 +42,35 @@ fn compact_logs(cluster: &Cluster, ids: &[usize]) {
 }
 
 #[test]
+fn a_document_that_is_too_large_to_index_is_refused() {
+    let cluster = Cluster::start_with(3, 0, &["--memory-max=64mb"]);
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let tags = (0..400_000).map(|n| format!("{n:x}")).collect::<Vec<_>>();
+    let (list, array) = (tags.join(","), format!("[\"{}\"]", tags.join("\",\"")));
+    assert_eq!(call(&cluster, leader, "FT.CREATE h PREFIX 1 doc: SCHEMA t TAG"), "+OK");
+    assert_eq!(call(&cluster, leader, "FT.CREATE j ON JSON SCHEMA $[*] AS t TAG"), "+OK");
+    assert_eq!(call(&cluster, leader, "HSET doc:1 t x"), ":1");
+    let write = format!("HSET doc:1 t {list}");
+    for id in [leader, follower] {
+        let mut client = Resp::connect(cluster.address(id));
+        for lines in
+            [&[&*write][..], &[&format!("JSON.SET j $ {array}")], &["MULTI", &write, "EXEC"]]
+        {
+            let reply = client.pipeline(lines).pop().unwrap();
+            assert!(reply.contains("the document needs more memory"), "{reply}");
+        }
+        assert_eq!(ask(&mut client, "FT.SEARCH h @t:{x} NOCONTENT"), "*2 :1 $5 doc:1");
+        assert_eq!(ask(&mut client, "EXISTS j"), ":0");
+    }
+    // The size alone is no reason.
+    let repeated = format!("HSET doc:3 t {}y", "x,".repeat(500_000));
+    for line in [format!("HSET other t {list}"), format!("HSET doc:2 raw {list}"), repeated] {
+        assert_eq!(call(&cluster, follower, &line), ":1");
+    }
+    assert_eq!(call(&cluster, follower, "FT.SEARCH h @t:{y} NOCONTENT"), "*2 :1 $5 doc:3");
+}
+
+#[test]
 fn every_node_finds_each_write_after_a_failover_a_restart_and_a_snapshot_install() {
     let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min", "1mb"]);
     let (first, count) = (cluster.leader(), &mut 1000);

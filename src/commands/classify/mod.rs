@@ -52,6 +52,19 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
     })
 }
 
+/// Returns the commands of a write that concern the hashes and JSON documents of database 0.
+pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = Call<'a>> + use<'a> {
+    let (one, all) = match *op {
+        Op::Call(call) => (Some(call), None),
+        Op::Transaction(all) => (None, Some(all.calls(true))),
+        _ => (None, None),
+    };
+    one.into_iter().chain(all.into_iter().flatten()).filter(|call| {
+        let group = CommandNumber::of_call(*call).row().map(|row| row.about.group);
+        call.database() == 0 && matches!(group, Some("hash" | "json"))
+    })
+}
+
 /// Whether a write may run a script or a function, judged by the names of its commands alone.
 #[inline]
 #[must_use]

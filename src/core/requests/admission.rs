@@ -6,6 +6,7 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
 use kvorum_state::import::is_following;
+use kvorum_state::store::search::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
@@ -122,8 +123,8 @@ impl Admission {
         if replicated.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
             replicated.seal_open(now);
         }
-        let open_bytes = replicated.raft.log().open_bytes();
-        if !replicated.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
+        let (open_bytes, bytes) = (replicated.raft.log().open_bytes(), command.encoded_len());
+        if !replicated.raft.log_mut().request_capacity(open_bytes + bytes) {
             return Err(verdict_without_capacity(replicated, command));
         }
         Delay::LogDisk.wait_if(unsynced_capacity(replicated) == 0)?;
@@ -136,6 +137,9 @@ impl Admission {
         }
         if replicated.gauges().are_checked() {
             check_limits(replicated, sender, command)?;
+        }
+        if bytes >= OVERSIZED_WRITE_BYTES_MIN && replicated.gauges().is_oversized(command) {
+            return Err(Refusal::DocumentTooLarge.into());
         }
         let index = replicated.push(command);
         if !replicated.state.store.limits.is_empty() {

@@ -600,6 +600,21 @@ pub fn is_indexable(schema: &Schema, key: &[u8], value: CollectionRef<'_>) -> (b
     (passes && failure.is_none(), tested + work)
 }
 
+/// Whether an index would need more than `memory_max` to add a document.
+#[must_use]
+pub fn is_oversized(
+    schema: &Schema,
+    key: &[u8],
+    value: CollectionRef<'_>,
+    seed: u64,
+    memory_max: usize,
+) -> bool {
+    schema.test_filter(key, value).0 && {
+        let (extract, _, failure) = extract(schema, seed, memory_max, value);
+        failure.is_none() && extract.is_too_large()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use kvorum_collections::Kind;

@@ -11,6 +11,7 @@ use kvorum_protocol::{Command, Op};
 use kvorum_state::settings::record;
 use kvorum_state::store::search::{
     ExceededLimit, Indexing, maintain_indexes, set_headroom, set_indexing_bytes, settle_backlog,
+    stores_oversized_document,
 };
 use kvorum_state::store::tier::Tier;
 
@@ -129,6 +130,12 @@ impl<'a> Gauges<'a> {
         let free = config.physical_bytes.saturating_sub(used as u64);
         let limits = self.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
         limits.fold(free / 4, u64::min)
+    }
+
+    /// Whether a write stores a document that this node could not index.
+    #[cold]
+    pub(crate) fn is_oversized(self, command: &Command<'_>) -> bool {
+        stores_oversized_document(&self.0.state, command, self.indexing_bytes())
     }
 
     /// Returns the limit at which the indexes pause, if any.

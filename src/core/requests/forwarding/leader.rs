@@ -25,7 +25,7 @@ use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::{Instant, Now};
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 14] = [
+const REFUSALS: [Refusal; 15] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -40,6 +40,7 @@ const REFUSALS: [Refusal; 14] = [
     Refusal::DatabaseLimit,
     Refusal::IndexBuild,
     Refusal::LargerThanDisk,
+    Refusal::DocumentTooLarge,
 ];
 
 /// Returns the refusal that a report's code stands for.

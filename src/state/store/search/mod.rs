@@ -4,12 +4,14 @@
 //! An entry only marks keys as written, or the definitions as stale. The background work and each
 //! search then bring the indexes up to date. The keys that remain to be read are the *backlog*.
 
+mod admission;
 mod deletion;
 mod reader;
 mod upkeep;
 
 use std::collections::BTreeMap;
 
+pub use admission::{OVERSIZED_WRITE_BYTES_MIN, stores_oversized_document};
 pub use deletion::{DocumentWalk, WalkState};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::SETTINGS;
