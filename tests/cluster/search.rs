@@ -43,7 +43,9 @@ fn compact_logs(cluster: &Cluster, ids: &[usize]) {
 
 #[test]
 fn a_document_that_is_too_large_to_index_is_refused() {
-    let cluster = Cluster::start_with(3, 0, &["--memory-max=64mb"]);
+    // An unoptimized build takes seconds to find that out.
+    let flags = ["--memory-max=64mb", "--quorum-timeout-ms=60000", "--election-timeout-ms=3000"];
+    let cluster = Cluster::start_with(3, 0, &flags);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let tags = (0..400_000).map(|n| format!("{n:x}")).collect::<Vec<_>>();
     let (list, array) = (tags.join(","), format!("[\"{}\"]", tags.join("\",\"")));
@@ -62,6 +64,11 @@ fn a_document_that_is_too_large_to_index_is_refused() {
         assert_eq!(ask(&mut client, "FT.SEARCH h @t:{x} NOCONTENT"), "*2 :1 $5 doc:1");
         assert_eq!(ask(&mut client, "EXISTS j"), ":0");
     }
+    let mut client = Resp::connect(cluster.address(leader));
+    assert_eq!(ask(&mut client, "JSON.SET j $ []"), "+OK");
+    let append = format!("JSON.ARRAPPEND j $ \"{}\"", tags.join("\" \""));
+    assert!(ask(&mut client, &append).contains("the document needs more memory"));
+    assert_eq!(ask(&mut client, &format!("HSETNX doc:1 t {list}")), ":0");
     // The size alone is no reason.
     let repeated = format!("HSET doc:3 t {}y", "x,".repeat(500_000));
     for line in [format!("HSET other t {list}"), format!("HSET doc:2 raw {list}"), repeated] {

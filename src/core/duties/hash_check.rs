@@ -306,7 +306,7 @@ impl StateHashes {
         self.checks = HashCheck::default();
     }
 
-    /// Records that the leader's log has replaced entries up to `committed`.
+    /// Records that the leader's log contradicts this node's.
     pub(crate) fn on_fork(&mut self, leader: NodeId) {
         self.disagreement = Some(Disagreement::Forked { leader });
     }

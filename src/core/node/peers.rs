@@ -118,7 +118,7 @@ impl Node {
                 if self.replicated.raft.voters() != [from] {
                     self.hashes.on_fork(from);
                 }
-                return Err(Violation("it contradicts committed entries"));
+                return Err(Violation("it contradicts entries that may be committed"));
             }
             other => self.replicated.raft.step(from, other)?,
         }

@@ -1,8 +1,10 @@
 //! The interface for client requests.
 
+use kvorum_commands::document_writes;
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::{Call, CallBuilder};
 use kvorum_protocol::{Command, Copies, LogIndex, Read, Request};
+use kvorum_state::store::search::{Indexing, OVERSIZED_WRITE_BYTES_MIN};
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
@@ -80,6 +82,9 @@ impl Node {
     #[must_use]
     pub fn may_refuse(&self, command: &Command<'_>) -> bool {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
+            || command.encoded_len() >= OVERSIZED_WRITE_BYTES_MIN
+                && Indexing::of(self.store()).is_active()
+                && document_writes(&command.op).next().is_some()
     }
 
     /// Estimates the size of the stored values that a call would return now.

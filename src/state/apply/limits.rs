@@ -50,19 +50,27 @@ pub(super) fn refuses_for_memory(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bo
 }
 
 /// Like [`refuses_for_memory`], for a plain `SET` or `MSET`.
-///
-/// In a cache, it always runs. The leader has counted its size, and knows better which keys are in
-/// use than an eviction here.
 #[inline(always)]
 pub(super) fn refuses_set(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
-    let is_cache = match parts.store.limits.get(0) {
-        Some(limit) => limit.evicts(),
-        None => entry.memory_limit.get().is_some_and(|(action, _)| action != WhenFull::Refuse),
-    };
-    !is_cache
+    (has_reached_limit(parts, entry) || !parts.store.limits.is_empty())
         && parts.metadata.rules().checks_sets_on_apply
         && entry.command.session != Some(SessionSequence::ACKNOWLEDGED)
+        && !is_cache(parts, entry)
         && refuses_for_memory(parts, entry)
+}
+
+/// Whether the policy of database 0 can evict a key. A plain `SET` then always runs: the leader has
+/// counted its size, and knows better which keys are in use than an eviction here.
+#[inline(never)]
+fn is_cache(parts: &Parts<'_>, entry: &Entry<'_>) -> bool {
+    let has_ttls =
+        |number| parts.store.database(parts.metadata.db_index(number)).count_with_expired().1 > 0;
+    match (parts.store.limits.get(0), entry.memory_limit.get()) {
+        (Some(limit), _) => limit.policy.evicts_any() || limit.evicts() && has_ttls(0),
+        (None, Some((WhenFull::EvictAny, _))) => true,
+        (None, Some((WhenFull::EvictVolatile, _))) => (0..DATABASES).any(has_ttls),
+        (None, _) => false,
+    }
 }
 
 /// Like [`refuses_for_memory`], for the limits of the databases that an entry has selected.

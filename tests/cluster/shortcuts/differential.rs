@@ -224,9 +224,12 @@ mod long {
     #[test]
     fn a_set_is_stored_if_and_only_if_it_is_acknowledged() {
         let fill = ["SETRANGE large:1 5000000 x", "SETRANGE large:2 5000000 x"];
-        for quorum in ["majority", "1"] {
+        for (quorum, more) in
+            [("majority", None), ("1", None), ("majority", Some("--evict=volatile-lru"))]
+        {
             let flag = format!("--write-quorum={quorum}");
-            let (cluster, id) = Member::Leader.start(&[&FLAGS[..], &[&flag]].concat());
+            let flags = [&FLAGS[..], &[&flag], more.as_slice()].concat();
+            let (cluster, id) = Member::Leader.start(&flags);
             let [mut client, mut listener] = [(); 2].map(|()| Resp::connect(cluster.address(id)));
             ask(&mut listener, "SUBSCRIBE __keyspace@0__:key");
             let reply = client.pipeline(&[fill[0], fill[1], "SET key 1"]).swap_remove(2);

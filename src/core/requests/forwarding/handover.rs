@@ -4,7 +4,7 @@
 //! nothing but its log for this.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::{Batch, LogIndex, Quorum, Term};
+use kvorum_protocol::{Batch, Command, LogIndex, Quorum, SessionSequence, Term};
 
 use super::reads::HeldRead;
 use crate::output::ReplyTo;
@@ -127,6 +127,9 @@ impl Requests {
         let forwarding = &mut self.forwarding;
         for write in &unapplied {
             let (_, command) = entries.find(|it| it.0 == write.index).expect("it is not applied");
+            // The write was not answered early after all.
+            let session = command.session.filter(|it| *it != SessionSequence::ACKNOWLEDGED);
+            let command = Command { session, ..command };
             forwarding.writes.push(write.to, write.deadline, &command, principal, write.voters);
             forwarding.writes.mark_appended(term, write.index);
             forwarding.timeouts.note(write.deadline);
