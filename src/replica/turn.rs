@@ -258,9 +258,8 @@ impl<H: Host> Turn<'_, H> {
             return;
         }
         let Replica { node, admission, .. } = self.host.replica();
-        let has_full_queue = node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full();
         let before =
-            std::mem::replace(admission, AdmissionState::of(node.replicated(), has_full_queue));
+            std::mem::replace(admission, AdmissionState::of(node));
         if before != *admission {
             // A read or a forwarded write needs no space in the log.
             let has_regained_capacity = before.has_full_queue && !admission.has_full_queue;

@@ -126,6 +126,11 @@ impl Node {
         self.requests.forwarding.is_forwarding_full(&self.replicated)
     }
 
+    /// Returns the number that the oldest of the [`forwarded_writes`](Node::forwarded_writes) has.
+    pub(crate) fn first_forwarded_write(&self) -> u64 {
+        self.requests.forwarding.first_forwarded_write()
+    }
+
     /// Returns the number of writes that this node has yet to forward or to see applied.
     #[must_use]
     #[inline]

@@ -10,6 +10,7 @@ use kvorum_state::store::search::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
+use crate::node::Node;
 use crate::options::Options;
 use crate::raft::{Needed, majority};
 use crate::refusal::{NotAdmitted, Refusal, Verdict};
@@ -284,6 +285,9 @@ pub struct AdmissionState {
     applied: LogIndex,
     durable: Lsn,
     log_capacity: (u64, bool),
+    is_flushing: bool,
+    /// The oldest forwarded write. Its refusal changes nothing else.
+    first_forwarded: u64,
     /// Whether the pending reads or the forwarded requests are at their limit.
     pub has_full_queue: bool,
 }
@@ -291,15 +295,56 @@ pub struct AdmissionState {
 impl AdmissionState {
     /// Returns the present state of a node.
     #[must_use]
-    pub fn of(replicated: &ReplicatedState, has_full_queue: bool) -> AdmissionState {
-        let log = replicated.raft.log();
+    pub fn of(node: &Node) -> AdmissionState {
+        let (replicated, log) = (node.replicated(), node.raft().log());
         AdmissionState {
             delay: delay_of_log(replicated),
             pressure: replicated.tier_pressure(),
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            has_full_queue,
+            is_flushing: node.store().is_flushing(),
+            first_forwarded: node.first_forwarded_write(),
+            has_full_queue: node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::peer::{ForwardReport, Message};
+    use kvorum_protocol::{Member, MemberList, NodeId, Op, Role, Term};
+
+    use super::*;
+    use crate::{Answer, Instant, NodeConfig, Output, Recovery, ReplyTo};
+
+    #[test]
+    fn the_refusal_of_a_forwarded_write_lets_the_writes_after_it_be_retried() {
+        let now = Now { monotonic: Instant::default(), wall_ms: 1 };
+        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
+        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
+        let mut node = Node::new(NodeConfig::new(NodeId(1), members), Recovery::new(7), 1 << 30);
+        let (term, leader, mut out) = (Term(1), NodeId(2), Output::default());
+        let last_index = LogIndex(0);
+        node.receive(&now, leader, Message::Heartbeat { term, commit: last_index, round: 0 })
+            .unwrap();
+        node.poll(&mut out);
+        let stored = out.records.last().unwrap().0;
+        node.storage().durable(stored);
+        let to = ReplyTo { forwards: true, ..ReplyTo::new(1, 0) };
+        node.write(&now, to, &Command::new(Op::Delete { key: b"k" }), &Options::default());
+        node.poll(&mut out);
+        let origin = out.messages.iter().find_map(|(_, message)| match message {
+            Message::Forward(forward) => Some(forward.origin),
+            _ => None,
+        });
+        let (before, origin) = (AdmissionState::of(&node), origin.unwrap());
+        let (resend_from, durable) = (None, Vec::new());
+        let report =
+            ForwardReport { term, origin, resend_from, processed: 1, last_index, refusal: 1, durable };
+        node.receive(&now, leader, Message::ForwardReport(report)).unwrap();
+        node.poll(&mut out);
+        assert_eq!(out.replies[0].answer, Answer::Refused(Refusal::MemoryLimit));
+        assert_ne!(AdmissionState::of(&node), before);
     }
 }

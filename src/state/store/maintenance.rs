@@ -77,6 +77,12 @@ impl Store {
         self.walk.is_some()
     }
 
+    /// Whether flushed items may still take memory.
+    #[must_use]
+    pub fn is_flushing(&self) -> bool {
+        self.maintenance.is_sweeping()
+    }
+
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
     #[inline]
     #[must_use]

@@ -222,6 +222,21 @@ mod long {
     }
 
     #[test]
+    fn a_write_gets_the_memory_that_a_flush_has_freed() {
+        for member in [Member::Leader, Member::FollowerOfThree] {
+            let (cluster, id) = member.start(&FLAGS);
+            let mut client = Resp::connect(cluster.address(id));
+            for write in ["SET key 1", "EVAL return(redis.call('SET','key',1)) 0"].repeat(20) {
+                ask(&mut client, "SETRANGE large 9000000 x");
+                assert!(ask(&mut client, write).contains("OOM"), "{member:?}");
+                assert_eq!(ask(&mut client, "FLUSHALL"), "+OK");
+                assert_eq!(ask(&mut client, write), "+OK", "{member:?}");
+                ask(&mut client, "DEL key");
+            }
+        }
+    }
+
+    #[test]
     fn a_set_is_stored_if_and_only_if_it_is_acknowledged() {
         let fill = ["SETRANGE large:1 5000000 x", "SETRANGE large:2 5000000 x"];
         for (quorum, more) in

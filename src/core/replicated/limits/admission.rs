@@ -145,6 +145,10 @@ fn check_at_limit(
         MemoryNeed::None => Ok(()),
         MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(()),
         MemoryNeed::Reserve if can_evict => Err(Delay::Eviction.into()),
+        // The write may follow the reply to the flush.
+        _ if gauge.resource != Resource::Disk && replicated.state.store.is_flushing() => {
+            Err(Delay::Applying.into())
+        }
         MemoryNeed::Script if checks_scripts => Ok(()),
         _ if replicated.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
             Err(Refusal::IndexBuild.into())

@@ -147,6 +147,11 @@ impl Forwarding {
         }
     }
 
+    /// See [`Node::first_forwarded_write`](crate::Node::first_forwarded_write).
+    pub(crate) fn first_forwarded_write(&self) -> u64 {
+        self.writes.first_number()
+    }
+
     /// Returns the number of writes that this node has yet to forward or to see applied.
     pub(crate) fn forwarded_writes(&self) -> usize {
         self.writes.len()
