@@ -258,8 +258,7 @@ impl<H: Host> Turn<'_, H> {
             return;
         }
         let Replica { node, admission, .. } = self.host.replica();
-        let before =
-            std::mem::replace(admission, AdmissionState::of(node));
+        let before = std::mem::replace(admission, AdmissionState::of(node));
         if before != *admission {
             // A read or a forwarded write needs no space in the log.
             let has_regained_capacity = before.has_full_queue && !admission.has_full_queue;

@@ -330,7 +330,7 @@ mod tests {
             .unwrap();
         node.poll(&mut out);
         let stored = out.records.last().unwrap().0;
-        node.storage().durable(stored);
+        node.storage().mark_durable(stored);
         let to = ReplyTo { forwards: true, ..ReplyTo::new(1, 0) };
         node.write(&now, to, &Command::new(Op::Delete { key: b"k" }), &Options::default());
         node.poll(&mut out);
@@ -340,8 +340,15 @@ mod tests {
         });
         let (before, origin) = (AdmissionState::of(&node), origin.unwrap());
         let (resend_from, durable) = (None, Vec::new());
-        let report =
-            ForwardReport { term, origin, resend_from, processed: 1, last_index, refusal: 1, durable };
+        let report = ForwardReport {
+            term,
+            origin,
+            resend_from,
+            processed: 1,
+            last_index,
+            refusal: 1,
+            durable,
+        };
         node.receive(&now, leader, Message::ForwardReport(report)).unwrap();
         node.poll(&mut out);
         assert_eq!(out.replies[0].answer, Answer::Refused(Refusal::MemoryLimit));

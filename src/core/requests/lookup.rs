@@ -1,7 +1,8 @@
 //! Executes reads against the state.
 
 use kvorum_collections::Kind;
-use kvorum_commands::{Returned, run_long_read, run_read_transaction};
+use kvorum_commands::{PlainCommand, Returned, run_long_read, run_read_transaction};
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
@@ -75,17 +76,25 @@ pub fn returned_bytes(state: &State, call: Call<'_>) -> Option<usize> {
     Returned::by(call).map(|part| bytes_of_keys(state, call, part))
 }
 
-/// Returns the size of the values that a read would return.
-pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
+/// Returns the size of the values that a read would return. `hash` is the hash of its first
+/// argument, if known.
+pub fn value_bytes(state: &State, read: &Read<'_>, hash: Option<KeyHash>) -> usize {
     let len = |(key, hash)| {
         state.item_hashed(hash, key).filter(|it| it.is_string()).map_or(0, Item::value_len)
     };
     let (table, hashed) = (&state.store.table, |key| (key, state.store.table.hash(key)));
     match read {
-        Read::Get(key) => len(hashed(key)),
+        Read::Get(key) => len(hash.map_or_else(|| hashed(key), |hash| (key, hash))),
         Read::GetMany(keys) => table.prefetched(keys.iter().map(hashed)).map(len).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        Read::Call(call) => bytes_of_keys(state, *call, Returned::Elements(1)),
+        Read::Call(call) => match hash.zip(PlainCommand::only_key(*call, NEWEST)) {
+            Some((hash, key)) => {
+                let db_index = state.metadata.db_index(call.database());
+                let item = state.store.item_hashed(hash.in_database(db_index), db_index, key);
+                item.map_or(0, |item| bytes_of(item, Returned::Elements(1)))
+            }
+            None => bytes_of_keys(state, *call, Returned::Elements(1)),
+        },
         Read::Transaction(transaction) => {
             let part = |call| Returned::by(call).unwrap_or(Returned::Elements(1));
             transaction.calls(true).map(|call| bytes_of_keys(state, call, part(call))).sum()

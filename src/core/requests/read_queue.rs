@@ -1,10 +1,12 @@
 //! Reads that wait until the state has reached an index.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
+use kvorum_state::store::{HashSecret, KeyHash};
 
 use crate::output::{Replies, ReplyTo};
 use crate::raft::Condition;
@@ -19,6 +21,8 @@ pub struct PendingRead {
     pub to: ReplyTo,
     /// The read.
     pub read: OwnedRead,
+    /// The hash of its first key, if that is known.
+    pub hash: Option<KeyHash>,
     /// The leadership confirmation that the read also needs, if any.
     pub condition: Option<Condition>,
     /// The entry that it must see, besides those that the condition has as announced.
@@ -138,8 +142,13 @@ impl TimeoutScan {
 /// Reads that wait for an index.
 #[derive(Debug, Default)]
 pub struct PendingReads {
-    /// By the index each waits for. Invariant: no queue is empty.
-    reads: BTreeMap<LogIndex, VecDeque<PendingRead>>,
+    /// By the index each waits for. The latest sorts first, because a B-tree node is searched from
+    /// its start. Invariant: no queue is empty.
+    reads: BTreeMap<Reverse<LogIndex>, VecDeque<PendingRead>>,
+    /// The lowest of these indexes, which is checked after each entry.
+    first_index: Option<LogIndex>,
+    /// The secret of their hashes.
+    secret: Option<HashSecret>,
     /// How many reads all queues hold.
     len: usize,
     /// Bytes of the keys that they ask for.
@@ -152,24 +161,40 @@ impl PendingReads {
     pub fn push(&mut self, index: LogIndex, read: PendingRead) {
         self.scan.note(read.deadline);
         self.key_bytes += read.read.key_bytes();
-        self.reads.entry(index).or_default().push_back(read);
+        self.reads.entry(Reverse(index)).or_default().push_back(read);
+        self.first_index = Some(self.first_index.map_or(index, |first| first.min(index)));
         self.len += 1;
+    }
+
+    /// Drops the hashes of the reads if the table has another secret now. Call this before a read
+    /// with a hash is added or taken.
+    #[inline]
+    pub fn use_secret(&mut self, secret: HashSecret) {
+        if self.secret.replace(secret) != Some(secret) {
+            self.reads.values_mut().flatten().for_each(|read| read.hash = None);
+        }
+    }
+
+    fn find_first(&mut self) {
+        self.first_index = self.reads.last_key_value().map(|(index, _)| index.0);
     }
 
     /// Lets the reads with this condition wait only for `committed`, and not for the rest of its
     /// announced entries.
     pub fn skip_announced(&mut self, condition: Condition, committed: LogIndex) {
-        let Some(reads) = self.reads.remove(&condition.announced) else { return };
+        let Some(reads) = self.reads.remove(&Reverse(condition.announced)) else { return };
         for read in reads {
             let is_skipped = read.condition == Some(condition);
             let index = if is_skipped { read.after.max(committed) } else { condition.announced };
-            self.reads.entry(index).or_default().push_back(read);
+            self.reads.entry(Reverse(index)).or_default().push_back(read);
         }
+        self.find_first();
     }
 
     /// Whether the last reads that need the entry `index` include that of `to`.
     pub fn awaits_exactly(&self, to: ReplyTo, index: LogIndex) -> bool {
-        let reads = self.reads.get(&index).into_iter().flat_map(|reads| reads.iter().rev());
+        let reads =
+            self.reads.get(&Reverse(index)).into_iter().flat_map(|reads| reads.iter().rev());
         let mut own = reads.take_while(|it| it.to.connection == to.connection);
         own.any(|it| it.to.tag == to.tag && it.after == index)
     }
@@ -177,18 +202,18 @@ impl PendingReads {
     /// The lowest index that a read waits for.
     #[inline]
     pub fn first_index(&self) -> Option<LogIndex> {
-        if self.reads.is_empty() {
-            return None;
-        }
-        self.reads.first_key_value().map(|(index, _)| *index)
+        self.first_index
     }
 
     /// Takes the next read that waits for an index up to `applied`.
+    #[inline]
     pub fn take(&mut self, applied: LogIndex) -> Option<PendingRead> {
-        let mut first = self.reads.first_entry().filter(|first| *first.key() <= applied)?;
+        self.first_index.filter(|first| *first <= applied)?;
+        let mut first = self.reads.last_entry().expect("a read waits for the first index");
         let read = first.get_mut().pop_front().expect("no queue is empty");
         if first.get().is_empty() {
             first.remove();
+            self.find_first();
         }
         self.len -= 1;
         self.key_bytes -= read.read.key_bytes();
@@ -250,7 +275,8 @@ impl PendingReads {
     /// Drops the reads that `keep` rejects.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&PendingRead) -> bool) {
         let (mut len, mut key_bytes) = (0, 0);
-        self.reads.retain(|_, queue| {
+        // The callers need the reads in the order of their indexes.
+        for queue in self.reads.values_mut().rev() {
             queue.retain(|read| {
                 let is_kept = keep(read);
                 if is_kept {
@@ -259,9 +285,47 @@ impl PendingReads {
                 }
                 is_kept
             });
-            !queue.is_empty()
-        });
+        }
+        self.reads.retain(|_, queue| !queue.is_empty());
+        self.find_first();
         self.len = len;
         self.key_bytes = key_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_state::store::Store;
+
+    use super::*;
+
+    #[test]
+    fn reads_leave_in_index_order_and_without_the_hashes_of_another_secret() {
+        let (mut reads, store) = (PendingReads::default(), Store::new(1));
+        reads.use_secret(store.table.secret());
+        for (tag, index) in (0..).zip([7, 5, 7, 9]) {
+            let (to, after, hash) = (ReplyTo::new(1, tag), LogIndex(index), store.table.hash(b"k"));
+            let read = PendingRead {
+                to,
+                read: OwnedRead::new(&Read::Get(b"k")),
+                hash: Some(hash),
+                condition: None,
+                after,
+                follows_announced: false,
+                deadline: Instant::NEVER,
+                arrival: after,
+            };
+            reads.push(after, read);
+        }
+        let take = |reads: &mut PendingReads| {
+            reads.take(LogIndex(8)).map(|read| (read.to.tag, read.hash.is_some()))
+        };
+        reads.use_secret(store.table.secret());
+        assert_eq!(take(&mut reads), Some((1, true)));
+        reads.use_secret(Store::new(2).table.secret());
+        assert_eq!([(); 3].map(|()| take(&mut reads)), [Some((0, false)), Some((2, false)), None]);
+        assert_eq!(reads.first_index(), Some(LogIndex(9)));
+        reads.retain(|_| false);
+        assert_eq!(reads.first_index(), None);
     }
 }

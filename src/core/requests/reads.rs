@@ -162,6 +162,7 @@ impl Requests {
             PendingRead {
                 to,
                 read,
+                hash: None,
                 condition: None,
                 after,
                 follows_announced: false,
@@ -187,6 +188,9 @@ impl Requests {
         quorum: Option<Quorum>,
         after: LogIndex,
     ) -> bool {
+        if after.max(replicated.first_readable()) > replicated.raft.log().applied() {
+            return false;
+        }
         let expiry = replicated.state.store.expiry();
         let is_local = match quorum.unwrap_or(replicated.config.read_quorum) {
             Quorum::Count(1) => !replicated.raft.voters().is_empty() && replicated.raft.has_data(),
@@ -197,9 +201,10 @@ impl Requests {
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        let is_applied = after.max(replicated.first_readable()) <= replicated.raft.log().applied()
-            && !replicated.applying.is_paused();
-        is_local && is_applied && !replicated.is_loading() && self.forwarding.is_idle()
+        is_local
+            && !replicated.applying.is_paused()
+            && !replicated.is_loading()
+            && self.forwarding.is_idle()
     }
 
     /// Refuses the pending reads of a follower that is behind or cut off. Their clients may have
@@ -322,7 +327,9 @@ impl Requests {
             return Ok(ReadOutcome::Later);
         }
         let (to, arrival) = (context.to, replicated.raft.log().next_index());
-        let (value_bytes, read) = (value_bytes(&replicated.state, read), OwnedRead::new(read));
+        let (state, hash) = (&replicated.state, context.hash);
+        let (value_bytes, read) = (value_bytes(state, read, hash), OwnedRead::new(read));
+        self.reads.use_secret(state.store.table.secret());
         let announced = condition.filter(|it| it.announced > after);
         announced.inspect(|it| self.rounds.await_commits(*it));
         let index = announced.map_or(after, |it| it.announced);
@@ -330,7 +337,7 @@ impl Requests {
         let follows_announced = replicated.raft.leadership().announced() > LogIndex(0);
         self.reads.push(
             index,
-            PendingRead { to, read, condition, after, follows_announced, deadline, arrival },
+            PendingRead { to, read, hash, condition, after, follows_announced, deadline, arrival },
         );
         Ok(ReadOutcome::Waiting { value_bytes })
     }
@@ -392,7 +399,7 @@ impl Requests {
             return Ok(ReadOutcome::Later);
         }
         self.queries.push(kind, context.to, read, (context.after, deadline));
-        Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read) })
+        Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read, context.hash) })
     }
 
     /// Whether the limit on pending reads would make [`read`](crate::Node::read) return
@@ -488,6 +495,7 @@ impl Requests {
         {
             return true;
         }
+        self.reads.use_secret(replicated.state.store.table.secret());
         while replicated.steps() < steps_end
             && let Some(waiting) = self.reads.take(replicated.raft.log().applied())
         {
@@ -503,11 +511,11 @@ impl Requests {
                     &read,
                     waiting.deadline,
                     waiting.arrival,
-                    |values| look_up_into(replicated, &read, waiting.to, None, values),
+                    |values| look_up_into(replicated, &read, waiting.to, waiting.hash, values),
                 );
                 continue;
             }
-            let answer = look_up_into(replicated, &read, waiting.to, None, &mut out.values);
+            let answer = look_up_into(replicated, &read, waiting.to, waiting.hash, &mut out.values);
             out.replies.push(Reply { to: waiting.to, answer });
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;
@@ -613,6 +621,7 @@ impl Requests {
                     follows_announced: false,
                     to,
                     read: read.read,
+                    hash: None,
                     condition: None,
                     after: at,
                     deadline,

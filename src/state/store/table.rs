@@ -225,6 +225,13 @@ impl Table {
         })
     }
 
+    /// Returns the secret of the hashes that it computes now.
+    #[inline]
+    #[must_use]
+    pub fn secret(&self) -> HashSecret {
+        self.hasher.secret
+    }
+
     /// Whether no rehashing is in progress.
     #[inline]
     #[must_use]

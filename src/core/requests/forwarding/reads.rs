@@ -235,7 +235,9 @@ impl Forwarding {
         };
         forwarding.reads.push(held, barrier);
         forwarding.timeouts.note(deadline);
-        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&replicated.state, read) })
+        Some(ReadOutcome::Waiting {
+            value_bytes: value_bytes(&replicated.state, read, context.hash),
+        })
     }
 
     /// Pins the reads of a connection from `first` on to its next write. Returns false unless they
