@@ -2,7 +2,6 @@
 
 use kvorum_core::state::store::search::Indexing;
 use kvorum_core::{AdmissionState, Node, Now, Record, Writers};
-use kvorum_protocol::LogIndex;
 
 use crate::blocking::Credentials;
 use crate::{Host, LogJob, Replica};
