@@ -1,6 +1,10 @@
 //! How replies leave: those of a pipeline together, and those of many sockets in one system call.
 
+use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_request};
+use kvorum_protocol::{Command, Op, Read, Request};
+
 use crate::support::client::Raw;
+use crate::support::ports::free_address;
 use crate::support::resp::{Resp, ask, bulk, encode_text, numbered};
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, Strace};
@@ -25,6 +29,48 @@ fn the_replies_to_a_mixed_pipeline_leave_in_one_send() {
         let sends = std::fs::read_to_string(file.path()).unwrap();
         sends.contains(r#""$1\r\nv\r\n+OK\r\n$1\r\nv\r\n""#).then_some(())
     });
+}
+
+#[test]
+fn a_mixed_pipeline_takes_one_send_in_the_other_protocols_too() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let memcached = free_address();
+    let server = Server::start(&["--fsync", "1000", "--memcached-listen", &memcached]);
+    let mut binary = server.raw();
+    binary.send(&PREFACE);
+    assert_eq!(binary.bytes(PREFACE.len()), PREFACE);
+    let set = Request::Write(Command::new(Op::Set { key: b"k", value: b"v" }));
+    let mut frames = Vec::new();
+    for (id, request) in (1..).zip([Request::Read(Read::Get(b"missing")), set]) {
+        encode_request(&mut frames, &RequestHead { id, ..RequestHead::default() }, &request);
+    }
+    let read_frame: fn(&mut Raw) = |client| {
+        let mut input = Vec::new();
+        while decode_response(&input).unwrap().is_none() {
+            input.extend(client.bytes(1));
+        }
+    };
+    let read_line: fn(&mut Raw) = |client| assert!(client.line().is_some());
+    for (name, mut client, pipeline, read_reply) in [
+        ("binary", binary, &frames[..], read_frame),
+        ("text", server.raw(), b"GET missing\nSET k v\n", read_line),
+        ("Memcached", Raw::connect(&memcached), b"get missing\r\nset k 0 0 1\r\nv\r\n", read_line),
+    ] {
+        until(&format!("{name} replies leave together"), || {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let (strace, rounds) = (Strace::record(server.pid(), "sendto", file.path()), 100);
+            for _ in 0..rounds {
+                client.send(pipeline);
+                (0..2).for_each(|_| read_reply(&mut client));
+            }
+            strace.detach();
+            let sends = std::fs::read_to_string(file.path()).unwrap().matches("sendto(").count();
+            // The trace may end before the last send.
+            (rounds - 1..2 * rounds - 10).contains(&sends).then_some(())
+        });
+    }
 }
 
 #[test]

@@ -27,6 +27,10 @@ const LOOKAHEAD: usize = 16;
 pub struct BinaryFrontend {
     /// The number of requests that wait for their reply.
     waiting: usize,
+    /// Whether a request since the connection was last settled may wait for more than a commit.
+    may_wait_long: bool,
+    /// Whether the connection has had a watch, whose events must not be held.
+    has_watched: bool,
     /// The error that ended the stream. It is sent after all pending replies.
     fatal_error: Option<FrameError>,
 }
@@ -43,6 +47,10 @@ struct Ahead<'a> {
 impl Protocol for BinaryFrontend {
     fn is_settled(&self) -> bool {
         self.waiting == 0
+    }
+
+    fn expects_reply_soon(&self) -> bool {
+        self.waiting > 0 && !self.may_wait_long && !self.has_watched
     }
 
     fn serve(
@@ -191,9 +199,15 @@ impl BinaryFrontend {
             reply(out, head.id, response, item, applied)
         };
         let outcome = client.execute(turn, head.id, request, &options, emit);
+        self.has_watched |= matches!(request, Request::Watch(_));
         match outcome {
             Execution::Answered => {}
-            Execution::Waiting => self.waiting += 1,
+            Execution::Waiting => {
+                let is_data = matches!(request, Request::Read(_) | Request::Write(_));
+                self.may_wait_long =
+                    self.may_wait_long && self.waiting > 0 || !is_data || command.blocks();
+                self.waiting += 1;
+            }
             Execution::Password => return Err(Pause::Password),
             Execution::Later => {
                 let Request::Read(read) = request else { return Err(Pause::Backlog) };

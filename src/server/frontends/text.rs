@@ -46,6 +46,10 @@ impl Protocol for TextFrontend {
         self.replies.is_empty()
     }
 
+    fn expects_reply_soon(&self) -> bool {
+        !self.replies.is_empty()
+    }
+
     fn serve(
         &mut self,
         client: &mut ClientState,

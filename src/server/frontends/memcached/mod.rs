@@ -192,6 +192,10 @@ impl Protocol for MemcachedFrontend {
         self.replies.is_empty()
     }
 
+    fn expects_reply_soon(&self) -> bool {
+        !self.replies.is_empty()
+    }
+
     fn has_failed(&self) -> bool {
         self.has_failed
     }
