@@ -1,7 +1,7 @@
 //! The order of a turn, which is one iteration of a host's event loop.
 
 use kvorum_core::state::store::search::Indexing;
-use kvorum_core::{AdmissionState, Node, Now, Record, Writers};
+use kvorum_core::{Node, Now, Record, Writers};
 
 use crate::blocking::Credentials;
 use crate::{Host, LogJob, Replica};
@@ -257,7 +257,7 @@ impl<H: Host> Turn<'_, H> {
             return;
         }
         let Replica { node, admission, .. } = self.host.replica();
-        let before = std::mem::replace(admission, AdmissionState::of(node));
+        let before = std::mem::replace(admission, node.admission_state());
         if before != *admission {
             // A read or a forwarded write needs no space in the log.
             let has_regained_capacity = before.has_full_queue && !admission.has_full_queue;

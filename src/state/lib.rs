@@ -13,6 +13,7 @@ pub mod apply;
 pub mod consul;
 pub mod database_limits;
 pub mod digest;
+pub mod document_limit;
 mod dry_run;
 mod etcd;
 pub mod history;

@@ -68,6 +68,8 @@ fn a_document_that_is_too_large_to_index_is_refused() {
     assert_eq!(ask(&mut client, "JSON.SET j $ []"), "+OK");
     let append = format!("JSON.ARRAPPEND j $ \"{}\"", tags.join("\" \""));
     assert!(ask(&mut client, &append).contains("the document needs more memory"));
+    let replies = client.pipeline(&["MULTI", &append, "EXPIRE j 900", "EXEC"]);
+    assert!(replies[3].contains("the document needs more memory"), "{}", replies[3]);
     assert_eq!(ask(&mut client, &format!("HSETNX doc:1 t {list}")), ":0");
     // The size alone is no reason.
     let repeated = format!("HSET doc:3 t {}y", "x,".repeat(500_000));

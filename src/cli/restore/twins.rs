@@ -12,14 +12,14 @@ use crate::Error;
 struct Identity {
     cluster: ClusterId,
     started: LogTimeMs,
+    /// The time of its last write.
+    ended: LogTimeMs,
     /// The ID of its store, if it is sharded.
     store: Option<u64>,
     /// The cluster IDs of the groups in its map.
     groups: Vec<u64>,
     /// The password of the store's groups, which the root replaces after a restore.
     secret: Option<String>,
-    /// The number of its replacements.
-    secret_version: u64,
 }
 
 impl Identity {
@@ -28,17 +28,21 @@ impl Identity {
     }
 
     /// Whether none of this history's twins fits another group better. An archive may end before
-    /// its group has the latest secret. A twin then fits worse if its map lacks the group, or if it
-    /// has another secret with the same version. Last, the nearest start decides, because restored
+    /// its group has the latest secret. A twin then fits worse if its map lacks the group, or if
+    /// the two have not run at the same time. Last, the nearest start decides, because restored
     /// groups start together.
     fn fits_best(&self, group: &Identity, histories: &[&Identity]) -> bool {
         let twins =
             histories.iter().filter(|it| (it.cluster, it.store) == (self.cluster, self.store));
         let best = twins.min_by_key(|it| {
             let lacks_group = !it.groups.contains(&group.cluster.0);
-            let distance = it.started.0.abs_diff(group.started.0);
-            let is_other = it.secret != group.secret;
-            (is_other, lacks_group, is_other && it.secret_version == group.secret_version, distance)
+            let is_apart = it.started > group.ended || it.ended < group.started;
+            (
+                it.secret != group.secret,
+                lacks_group,
+                is_apart,
+                it.started.0.abs_diff(group.started.0),
+            )
         });
         best.is_some_and(|it| it.started == self.started)
     }
@@ -61,10 +65,10 @@ fn identify(catalog: &Catalog, range: &Range, spill: &Spill) -> Option<Identity>
     Some(Identity {
         cluster,
         started: start_of(remains.state.metadata.history_id)?,
+        ended: range.end().1,
         store: record.map(|it| it.map.store),
         groups: record.iter().flat_map(|it| &it.map.groups).map(|it| it.cluster).collect(),
         secret: record.map(|it| it.secret.clone()),
-        secret_version: remains.state.store.slots.extension().secret_version,
     })
 }
 
@@ -129,26 +133,28 @@ pub(super) fn keep_one(
 mod tests {
     use super::*;
 
-    fn history(cluster: u64, started: u64, groups: &[u64], secret: (&str, u64)) -> Identity {
-        let (cluster, started, groups) = (ClusterId(cluster), LogTimeMs(started), groups.to_vec());
-        let (secret, secret_version) = (Some(secret.0.to_owned()), secret.1);
-        Identity { cluster, started, store: Some(7), groups, secret, secret_version }
+    fn history(cluster: u64, times: [u64; 2], groups: &[u64], secret: &str) -> Identity {
+        let (cluster, [started, ended]) = (ClusterId(cluster), times.map(LogTimeMs));
+        let (groups, secret) = (groups.to_vec(), Some(secret.to_owned()));
+        Identity { cluster, started, ended, store: Some(7), groups, secret }
     }
 
     #[test]
     fn a_group_with_an_outdated_secret_stays_with_its_twin() {
-        let first = history(1, 100, &[1, 2], ("rotated", 2));
-        let added = history(2, 900, &[1, 2], ("first", 1));
-        let restored = history(2, 990, &[1, 2], ("backup", 0));
-        // The groups and the secret's version of a twin that starts nearer to both groups.
-        for (groups, version, group, is_own) in [
-            (&[1][..], 3, &added, false),
-            (&[1, 2], 1, &added, false),
-            (&[1, 2], 1, &restored, true),
-        ] {
-            let second = history(1, 1000, groups, ("second", version));
+        let first = history(1, [100, 950], &[1, 2], "first");
+        let added = history(2, [900, 920], &[1, 2], "outdated");
+        let restored = history(2, [990, 995], &[1, 2], "backup");
+        // The start and the groups of a twin that starts nearer to a group, and whether it owns it.
+        let cases: [(u64, &[u64], &Identity, bool); 4] = [
+            (1000, &[1], &added, false),
+            (910, &[1], &added, false),
+            (1000, &[1, 2], &added, false),
+            (1000, &[1, 2], &restored, true),
+        ];
+        for (started, groups, group, is_own) in cases {
+            let second = history(1, [started, 2000], groups, "second");
             let fits = [&first, &second].map(|it| it.fits_best(group, &[&second, &first, group]));
-            assert_eq!(fits, [!is_own, is_own], "{groups:?}, version {version}");
+            assert_eq!(fits, [!is_own, is_own], "{started}, {groups:?}");
         }
     }
 }

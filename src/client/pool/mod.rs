@@ -1,8 +1,8 @@
 //! A pool of connections to one server, shared by all threads.
 //!
 //! - A call takes an idle connection, or opens one if the pool is below its maximum, or else shares
-//!   the least loaded one. Requests carry ids, so any number of calls can share a connection
-//!   without waiting for each other's replies.
+//!   the least loaded one. Requests carry ids, so any number of calls can share a connection,
+//!   and a slow one does not block the others.
 //! - The pool never hands out a broken connection, or one that the server closed while it was idle.
 //!   Connections that stay idle for too long are closed.
 //! - A server that owes a reply and is silent for a second counts as dead, and all calls on that

@@ -1,10 +1,9 @@
 //! The interface for client requests.
 
-use kvorum_commands::document_writes;
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::{Call, CallBuilder};
 use kvorum_protocol::{Command, Copies, LogIndex, Read, Request};
-use kvorum_state::store::search::{Indexing, OVERSIZED_WRITE_BYTES_MIN};
+use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
@@ -12,6 +11,7 @@ use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
 use crate::replicated::limits::admission::may_be_refused;
+use crate::requests::admission::AdmissionState;
 use crate::requests::admission::write_capacity_bytes;
 use crate::requests::authorization::Principal;
 use crate::requests::lookup::{as_string, returned_bytes};
@@ -83,8 +83,7 @@ impl Node {
     pub fn may_refuse(&self, command: &Command<'_>) -> bool {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
             || command.encoded_len() >= OVERSIZED_WRITE_BYTES_MIN
-                && Indexing::of(self.store()).is_active()
-                && document_writes(&command.op).next().is_some()
+                && self.replicated.gauges().document_limit().concerns(&command.op)
     }
 
     /// Estimates the size of the stored values that a call would return now.
@@ -126,9 +125,12 @@ impl Node {
         self.requests.forwarding.is_forwarding_full(&self.replicated)
     }
 
-    /// Returns the number that the oldest of the [`forwarded_writes`](Node::forwarded_writes) has.
-    pub(crate) fn first_forwarded_write(&self) -> u64 {
-        self.requests.forwarding.first_forwarded_write()
+    /// Returns the inputs of admission.
+    #[must_use]
+    pub fn admission_state(&self) -> AdmissionState {
+        let has_full_queue = self.is_full_of_reads(LogIndex(0)) || self.is_forwarding_full();
+        let first_forwarded = self.requests.forwarding.first_forwarded_write();
+        AdmissionState::of(&self.replicated, first_forwarded, has_full_queue)
     }
 
     /// Returns the number of writes that this node has yet to forward or to see applied.
@@ -240,5 +242,52 @@ impl Node {
         let copies = self.requests.wait(&self.replicated, now, to, wait);
         self.requests.request_syncs(&mut self.replicated);
         copies
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::peer::{ForwardReport, Message};
+    use kvorum_protocol::{Member, MemberList, NodeId, Op, Role, Term};
+
+    use super::*;
+    use crate::{Answer, Instant, NodeConfig, Output, Recovery};
+
+    #[test]
+    fn the_refusal_of_a_forwarded_write_lets_the_writes_after_it_be_retried() {
+        let now = Now { monotonic: Instant::default(), wall_ms: 1 };
+        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
+        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
+        let mut node = Node::new(NodeConfig::new(NodeId(1), members), Recovery::new(7), 1 << 30);
+        let (term, leader, mut out) = (Term(1), NodeId(2), Output::default());
+        let last_index = LogIndex(0);
+        node.receive(&now, leader, Message::Heartbeat { term, commit: last_index, round: 0 })
+            .unwrap();
+        let stored = node.raft().log().last_lsn();
+        node.storage().mark_durable(stored);
+        let to = ReplyTo { forwards: true, ..ReplyTo::new(1, 0) };
+        node.write(&now, to, &Command::new(Op::Delete { key: b"k" }), &Options::default());
+        node.decide();
+        node.poll(&mut out);
+        let origin = out.messages.iter().find_map(|(_, message)| match message {
+            Message::Forward(forward) => Some(forward.origin),
+            _ => None,
+        });
+        let (before, origin) = (node.admission_state(), origin.unwrap());
+        let (resend_from, durable) = (None, Vec::new());
+        let report = ForwardReport {
+            term,
+            origin,
+            resend_from,
+            processed: 1,
+            last_index,
+            refusal: 1,
+            durable,
+        };
+        node.receive(&now, leader, Message::ForwardReport(report)).unwrap();
+        node.decide();
+        node.poll(&mut out);
+        assert_eq!(out.replies[0].answer, Answer::Refused(Refusal::MemoryLimit));
+        assert_ne!(node.admission_state(), before);
     }
 }

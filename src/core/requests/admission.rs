@@ -5,12 +5,11 @@ use kvorum_commands::{cluster_version_of, may_begin_import};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
+use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::import::is_following;
-use kvorum_state::store::search::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
-use crate::node::Node;
 use crate::options::Options;
 use crate::raft::{Needed, majority};
 use crate::refusal::{NotAdmitted, Refusal, Verdict};
@@ -139,7 +138,9 @@ impl Admission {
         if replicated.gauges().are_checked() {
             check_limits(replicated, sender, command)?;
         }
-        if bytes >= OVERSIZED_WRITE_BYTES_MIN && replicated.gauges().is_oversized(command) {
+        if bytes >= OVERSIZED_WRITE_BYTES_MIN
+            && replicated.gauges().document_limit().refuses(&command.op)
+        {
             return Err(Refusal::DocumentTooLarge.into());
         }
         let index = replicated.push(command);
@@ -294,64 +295,21 @@ pub struct AdmissionState {
 
 impl AdmissionState {
     /// Returns the present state of a node.
-    #[must_use]
-    pub fn of(node: &Node) -> AdmissionState {
-        let (replicated, log) = (node.replicated(), node.raft().log());
+    pub(crate) fn of(
+        replicated: &ReplicatedState,
+        first_forwarded: u64,
+        has_full_queue: bool,
+    ) -> AdmissionState {
+        let log = replicated.raft.log();
         AdmissionState {
             delay: delay_of_log(replicated),
             pressure: replicated.tier_pressure(),
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            is_flushing: node.store().is_flushing(),
-            first_forwarded: node.first_forwarded_write(),
-            has_full_queue: node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full(),
+            is_flushing: replicated.state.store.is_flushing(),
+            first_forwarded,
+            has_full_queue,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kvorum_protocol::peer::{ForwardReport, Message};
-    use kvorum_protocol::{Member, MemberList, NodeId, Op, Role, Term};
-
-    use super::*;
-    use crate::{Answer, Instant, NodeConfig, Output, Recovery, ReplyTo};
-
-    #[test]
-    fn the_refusal_of_a_forwarded_write_lets_the_writes_after_it_be_retried() {
-        let now = Now { monotonic: Instant::default(), wall_ms: 1 };
-        let member = |id| Member::parse(&format!("{id}=a:{id}/b:{id}"), Role::Voter).unwrap();
-        let members = MemberList::new((1..=3).map(member).collect()).unwrap();
-        let mut node = Node::new(NodeConfig::new(NodeId(1), members), Recovery::new(7), 1 << 30);
-        let (term, leader, mut out) = (Term(1), NodeId(2), Output::default());
-        let last_index = LogIndex(0);
-        node.receive(&now, leader, Message::Heartbeat { term, commit: last_index, round: 0 })
-            .unwrap();
-        node.poll(&mut out);
-        let stored = out.records.last().unwrap().0;
-        node.storage().mark_durable(stored);
-        let to = ReplyTo { forwards: true, ..ReplyTo::new(1, 0) };
-        node.write(&now, to, &Command::new(Op::Delete { key: b"k" }), &Options::default());
-        node.poll(&mut out);
-        let origin = out.messages.iter().find_map(|(_, message)| match message {
-            Message::Forward(forward) => Some(forward.origin),
-            _ => None,
-        });
-        let (before, origin) = (AdmissionState::of(&node), origin.unwrap());
-        let (resend_from, durable) = (None, Vec::new());
-        let report = ForwardReport {
-            term,
-            origin,
-            resend_from,
-            processed: 1,
-            last_index,
-            refusal: 1,
-            durable,
-        };
-        node.receive(&now, leader, Message::ForwardReport(report)).unwrap();
-        node.poll(&mut out);
-        assert_eq!(out.replies[0].answer, Answer::Refused(Refusal::MemoryLimit));
-        assert_ne!(AdmissionState::of(&node), before);
     }
 }

@@ -47,7 +47,7 @@ impl Protocol for TextFrontend {
     }
 
     fn expects_reply_soon(&self) -> bool {
-        !self.replies.is_empty()
+        !self.replies.is_empty() && !self.watches
     }
 
     fn serve(

@@ -68,7 +68,9 @@ fn is_cache(parts: &Parts<'_>, entry: &Entry<'_>) -> bool {
     match (parts.store.limits.get(0), entry.memory_limit.get()) {
         (Some(limit), _) => limit.policy.evicts_any() || limit.evicts() && has_ttls(0),
         (None, Some((WhenFull::EvictAny, _))) => true,
-        (None, Some((WhenFull::EvictVolatile, _))) => (0..DATABASES).any(has_ttls),
+        (None, Some((WhenFull::EvictVolatile, _))) => (0..DATABASES)
+            .filter(|it| parts.store.limits.get(*it).is_none())
+            .any(|it| parts.store.reserved_database() != Some(it) && has_ttls(it)),
         (None, _) => false,
     }
 }

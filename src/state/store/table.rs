@@ -104,7 +104,7 @@ impl Table {
     }
 
     /// Returns all items, including those that have yet to be rehashed.
-    pub(super) fn items(&self) -> impl Iterator<Item = &Item> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = &Item> {
         let buckets = self.buckets.iter().chain(self.former_buckets());
         buckets.filter(|bucket| !bucket.is_empty()).flat_map(Bucket::iter)
     }

@@ -139,16 +139,15 @@ fn check_at_limit(
         false => need_of(replicated, command),
     };
     let (pending, bytes) = (replicated.gauges().pending_bytes(), || command.encoded_len() as u64);
+    if need > MemoryNeed::Reserve && !can_evict && gauge.resource != Resource::Disk {
+        Delay::Applying.wait_if(awaits_flush(replicated))?;
+    }
     match need {
         MemoryNeed::Always | MemoryNeed::Script if can_evict => Err(Delay::Eviction.into()),
         _ if full_log::refuses(replicated, command) => Err(disk_refusal(replicated).into()),
         MemoryNeed::None => Ok(()),
         MemoryNeed::Reserve if !gauge.is_exhausted() => Ok(()),
         MemoryNeed::Reserve if can_evict => Err(Delay::Eviction.into()),
-        // The write may follow the reply to the flush.
-        _ if gauge.resource != Resource::Disk && replicated.state.store.is_flushing() => {
-            Err(Delay::Applying.into())
-        }
         MemoryNeed::Script if checks_scripts => Ok(()),
         _ if replicated.gauges().can_evict(gauge) || gauge.fits(false, pending, bytes) => {
             Err(Refusal::IndexBuild.into())
@@ -168,6 +167,17 @@ fn check_at_limit(
             Err(refusal.into())
         }
     }
+}
+
+/// Whether a write waits for the memory of flushed keys, because it may follow the flush's reply.
+/// The wait is short, because a snapshot suspends the sweep, and deletions may be queued after it.
+fn awaits_flush(replicated: &mut ReplicatedState) -> bool {
+    let now = replicated.raft.now();
+    replicated.state.store.is_flushing()
+        && now
+            < *replicated
+                .flush_wait_end
+                .get_or_insert(now.after(replicated.config.election_timeout))
 }
 
 /// Returns the refusal that names the resource of the disks that has run out.

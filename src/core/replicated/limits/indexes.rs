@@ -8,10 +8,10 @@
 use kvorum_commands::Record;
 use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{Command, Op};
+use kvorum_state::document_limit::DocumentLimit;
 use kvorum_state::settings::record;
 use kvorum_state::store::search::{
     ExceededLimit, Indexing, maintain_indexes, set_headroom, set_indexing_bytes, settle_backlog,
-    stores_oversized_document,
 };
 use kvorum_state::store::tier::Tier;
 
@@ -132,10 +132,10 @@ impl<'a> Gauges<'a> {
         limits.fold(free / 4, u64::min)
     }
 
-    /// Whether a write stores a document that this node could not index.
+    /// Returns the check for documents that this node could not index.
     #[cold]
-    pub(crate) fn is_oversized(self, command: &Command<'_>) -> bool {
-        stores_oversized_document(&self.0.state, command, self.indexing_bytes())
+    pub(crate) fn document_limit(self) -> DocumentLimit<'a> {
+        DocumentLimit::new(&self.0.state, self.indexing_bytes())
     }
 
     /// Returns the limit at which the indexes pause, if any.

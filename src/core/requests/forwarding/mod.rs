@@ -147,7 +147,7 @@ impl Forwarding {
         }
     }
 
-    /// See [`Node::first_forwarded_write`](crate::Node::first_forwarded_write).
+    /// Returns the number of the oldest write that this node has yet to see applied or refused.
     pub(crate) fn first_forwarded_write(&self) -> u64 {
         self.writes.first_number()
     }

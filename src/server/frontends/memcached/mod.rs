@@ -57,6 +57,8 @@ pub struct MemcachedFrontend {
     decoder: Decoder,
     /// `None` stands for the barrier.
     replies: ReplyQueue<Option<Pending>>,
+    /// Whether the last request that waits has `noreply`.
+    ends_with_noreply: bool,
     /// The echoes of the pending requests, and their total length.
     echoes: Slab<Box<[u8]>>,
     echo_bytes: usize,
@@ -193,7 +195,7 @@ impl Protocol for MemcachedFrontend {
     }
 
     fn expects_reply_soon(&self) -> bool {
-        !self.replies.is_empty()
+        !self.replies.is_empty() && !self.ends_with_noreply
     }
 
     fn has_failed(&self) -> bool {
@@ -227,6 +229,7 @@ impl MemcachedFrontend {
             addresses,
             decoder: Decoder::default(),
             replies: ReplyQueue::new(),
+            ends_with_noreply: false,
             echoes: Slab::new(),
             echo_bytes: 0,
             unconsumed: 0,
@@ -358,6 +361,7 @@ impl MemcachedFrontend {
         let waits = outcome == request::Execution::Waiting;
         if waits {
             client.waiting_bytes += fetched_bytes;
+            self.ends_with_noreply = style.hides_errors();
         }
         if waits && !echo.is_empty() {
             pending.echo = Some(self.echoes.insert((*echo).into()));

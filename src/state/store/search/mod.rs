@@ -4,14 +4,12 @@
 //! An entry only marks keys as written, or the definitions as stale. The background work and each
 //! search then bring the indexes up to date. The keys that remain to be read are the *backlog*.
 
-mod admission;
 mod deletion;
 mod reader;
 mod upkeep;
 
 use std::collections::BTreeMap;
 
-pub use admission::{OVERSIZED_WRITE_BYTES_MIN, stores_oversized_document};
 pub use deletion::{DocumentWalk, WalkState};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::SETTINGS;
@@ -307,6 +305,11 @@ impl<'a> Indexing<'a> {
 
     fn maintained(self) -> impl Iterator<Item = &'a Maintained> {
         self.0.into_iter().flat_map(|it| &it.all)
+    }
+
+    /// Returns the schema of each index.
+    pub(crate) fn schemas(self) -> impl Iterator<Item = &'a Schema> {
+        self.maintained().map(|it| &**it.index.schema())
     }
 
     /// Returns the figures of each index.
