@@ -2,7 +2,7 @@
 
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::{Call, CallBuilder};
-use kvorum_protocol::{Command, Copies, LogIndex, Read, Request};
+use kvorum_protocol::{Command, Copies, LogIndex, Op, Read, Request};
 use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::{Item, KeyHash};
 
@@ -82,7 +82,8 @@ impl Node {
     #[must_use]
     pub fn may_refuse(&self, command: &Command<'_>) -> bool {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
-            || command.encoded_len() >= OVERSIZED_WRITE_BYTES_MIN
+            || matches!(command.op, Op::Call(_) | Op::Transaction(_))
+                && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
                 && self.replicated.gauges().document_limit().concerns(&command.op)
     }
 
@@ -248,7 +249,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use kvorum_protocol::peer::{ForwardReport, Message};
-    use kvorum_protocol::{Member, MemberList, NodeId, Op, Role, Term};
+    use kvorum_protocol::{Member, MemberList, NodeId, Role, Term};
 
     use super::*;
     use crate::{Answer, Instant, NodeConfig, Output, Recovery};

@@ -117,13 +117,14 @@ impl Admission {
             shards.admit_to_slots(replicated, now, command)?;
         }
         replicated.log_subscribers_for(command);
-        let acknowledged = acknowledged(command);
-        let command = if sender == Sender::EarlyClient { &acknowledged } else { command };
         // Seal before checking the capacity: each record needs its own header and padding.
         if replicated.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
             replicated.seal_open(now);
         }
-        let (open_bytes, bytes) = (replicated.raft.log().open_bytes(), command.encoded_len());
+        let (open_bytes, is_early) =
+            (replicated.raft.log().open_bytes(), sender == Sender::EarlyClient);
+        let bytes =
+            if is_early { acknowledged(command).encoded_len() } else { command.encoded_len() };
         if !replicated.raft.log_mut().request_capacity(open_bytes + bytes) {
             return Err(verdict_without_capacity(replicated, command));
         }
@@ -143,7 +144,11 @@ impl Admission {
         {
             return Err(Refusal::DocumentTooLarge.into());
         }
-        let index = replicated.push(command);
+        let index = if is_early {
+            push_acknowledged(replicated, command)
+        } else {
+            replicated.push(command)
+        };
         if !replicated.state.store.limits.is_empty() {
             replicated.limits.databases.add(&replicated.state.store.limits, index, command);
         }
@@ -227,8 +232,12 @@ impl Admission {
     }
 }
 
+#[inline(never)]
+fn push_acknowledged(replicated: &mut ReplicatedState, command: &Command<'_>) -> LogIndex {
+    replicated.push(&acknowledged(command))
+}
+
 /// Returns the entry of a write that is answered before it is committed.
-#[inline(always)]
 fn acknowledged<'a>(command: &Command<'a>) -> Command<'a> {
     Command { session: Some(SessionSequence::ACKNOWLEDGED), op: command.op }
 }
