@@ -122,7 +122,7 @@ const UNSAFE: [&str; 23] = [
 ];
 
 /// The only code that may use the `Rules` of a cluster version.
-const USES_RULES: [&str; 19] = [
+const USES_RULES: [&str; 18] = [
     // The state machine, and two callers that pass rules to its functions.
     "protocol/src/cluster_version.rs",
     "src/collections/",
@@ -143,8 +143,7 @@ const USES_RULES: [&str; 19] = [
     "src/storage/wal/guard.rs",
     // The raising of the version, and the upgrade from the previous release.
     "src/core/replicated/versions.rs",
-    "src/core/raft/clock.rs",
-    "src/core/raft/leading.rs",
+    "src/core/raft/member_versions.rs",
 ];
 
 /// A file is one concept. Its unit tests do not count.

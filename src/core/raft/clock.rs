@@ -20,7 +20,6 @@ use std::fmt;
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId, Term};
@@ -269,8 +268,7 @@ impl Local {
 
     /// On a leader, sends its log time to a member whose version supports it.
     fn send_log_time(&mut self, to: NodeId) {
-        let is_accepted = self.versions.get(&to).is_some_and(|it| Rules::of(*it).shares_log_time);
-        if is_accepted && self.election.leader() == Some(self.config.id) {
+        if self.accepts_log_time(to) && self.election.leader() == Some(self.config.id) {
             let time = self.log_time(&self.last_now());
             let term = self.election.term();
             self.outbox.ready.messages.push((to, Message::Time { term, time }));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Level, Message};
 use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
@@ -446,8 +445,7 @@ impl Local {
     fn send_append(&mut self, to: NodeId, prev: LogIndex, batches: Vec<Batch>) {
         let (term, commit) = (self.election.term(), self.commit_for(to));
         let prev_term = self.log.terms().term_at(prev).unwrap_or(Term(0));
-        let has_crc = batches.is_empty()
-            && self.versions.get(&to).is_some_and(|it| Rules::of(*it).probes_with_checksums);
+        let has_crc = batches.is_empty() && self.accepts_checksums(to);
         let prev_crc = has_crc.then(|| self.log.crc_at(prev)).flatten();
         self.send(to, Message::Append(Append { term, prev, prev_term, prev_crc, commit, batches }));
     }

@@ -37,6 +37,7 @@ mod leading;
 mod local;
 mod log;
 mod member_changes;
+mod member_versions;
 mod membership;
 mod outbox;
 mod progress;

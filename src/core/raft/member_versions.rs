@@ -1,0 +1,22 @@
+//! The messages that a member of the previous release does not accept.
+
+use kvorum_protocol::NodeId;
+use kvorum_protocol::cluster_version::Rules;
+
+use crate::raft::local::Local;
+
+impl Local {
+    /// Whether a member accepts the leader's log time.
+    pub(super) fn accepts_log_time(&self, member: NodeId) -> bool {
+        self.rules_of(member).is_some_and(|it| it.shares_log_time)
+    }
+
+    /// Whether a member accepts a probe with a checksum.
+    pub(super) fn accepts_checksums(&self, member: NodeId) -> bool {
+        self.rules_of(member).is_some_and(|it| it.probes_with_checksums)
+    }
+
+    fn rules_of(&self, member: NodeId) -> Option<Rules> {
+        self.versions.get(&member).copied().map(Rules::of)
+    }
+}
