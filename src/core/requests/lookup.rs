@@ -1,8 +1,7 @@
 //! Executes reads against the state.
 
 use kvorum_collections::Kind;
-use kvorum_commands::{PlainCommand, Returned, run_long_read, run_read_transaction};
-use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_commands::{Returned, run_long_read, run_read_transaction};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
@@ -87,14 +86,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>, hash: Option<KeyHash>) -> usi
         Read::Get(key) => len(hash.map_or_else(|| hashed(key), |hash| (key, hash))),
         Read::GetMany(keys) => table.prefetched(keys.iter().map(hashed)).map(len).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        Read::Call(call) => match hash.zip(PlainCommand::only_key(*call, NEWEST)) {
-            Some((hash, key)) => {
-                let db_index = state.metadata.db_index(call.database());
-                let item = state.store.item_hashed(hash.in_database(db_index), db_index, key);
-                item.map_or(0, |item| bytes_of(item, Returned::Elements(1)))
-            }
-            None => bytes_of_keys(state, *call, Returned::Elements(1)),
-        },
+        Read::Call(call) => bytes_of_keys(state, *call, Returned::Elements(1)),
         Read::Transaction(transaction) => {
             let part = |call| Returned::by(call).unwrap_or(Returned::Elements(1));
             transaction.calls(true).map(|call| bytes_of_keys(state, call, part(call))).sum()

@@ -145,8 +145,6 @@ pub struct PendingReads {
     /// By the index each waits for. The latest sorts first, because a B-tree node is searched from
     /// its start. Invariant: no queue is empty.
     reads: BTreeMap<Reverse<LogIndex>, VecDeque<PendingRead>>,
-    /// The lowest of these indexes, which is checked after each entry.
-    first_index: Option<LogIndex>,
     /// The secret of their hashes.
     secret: Option<HashSecret>,
     /// How many reads all queues hold.
@@ -162,7 +160,6 @@ impl PendingReads {
         self.scan.note(read.deadline);
         self.key_bytes += read.read.key_bytes();
         self.reads.entry(Reverse(index)).or_default().push_back(read);
-        self.first_index = Some(self.first_index.map_or(index, |first| first.min(index)));
         self.len += 1;
     }
 
@@ -175,10 +172,6 @@ impl PendingReads {
         }
     }
 
-    fn find_first(&mut self) {
-        self.first_index = self.reads.last_key_value().map(|(index, _)| index.0);
-    }
-
     /// Lets the reads with this condition wait only for `committed`, and not for the rest of its
     /// announced entries.
     pub fn skip_announced(&mut self, condition: Condition, committed: LogIndex) {
@@ -188,7 +181,6 @@ impl PendingReads {
             let index = if is_skipped { read.after.max(committed) } else { condition.announced };
             self.reads.entry(Reverse(index)).or_default().push_back(read);
         }
-        self.find_first();
     }
 
     /// Whether the last reads that need the entry `index` include that of `to`.
@@ -202,18 +194,19 @@ impl PendingReads {
     /// The lowest index that a read waits for.
     #[inline]
     pub fn first_index(&self) -> Option<LogIndex> {
-        self.first_index
+        if self.reads.is_empty() {
+            return None;
+        }
+        self.reads.last_key_value().map(|(index, _)| index.0)
     }
 
     /// Takes the next read that waits for an index up to `applied`.
     #[inline]
     pub fn take(&mut self, applied: LogIndex) -> Option<PendingRead> {
-        self.first_index.filter(|first| *first <= applied)?;
-        let mut first = self.reads.last_entry().expect("a read waits for the first index");
+        let mut first = self.reads.last_entry().filter(|first| first.key().0 <= applied)?;
         let read = first.get_mut().pop_front().expect("no queue is empty");
         if first.get().is_empty() {
             first.remove();
-            self.find_first();
         }
         self.len -= 1;
         self.key_bytes -= read.read.key_bytes();
@@ -287,7 +280,6 @@ impl PendingReads {
             });
         }
         self.reads.retain(|_, queue| !queue.is_empty());
-        self.find_first();
         self.len = len;
         self.key_bytes = key_bytes;
     }
