@@ -49,7 +49,7 @@ mod words;
 
 pub use catalog::{Catalog, Definition};
 pub use deletions::{Deletion, Deletions};
-pub use index::{INDEXING_BYTES_MAX, INDEXING_BYTES_MIN, Index, Put, is_indexable, is_oversized};
+pub use index::{INDEXING_BYTES_MAX, INDEXING_BYTES_MIN, Index, Put, is_indexable};
 pub use info::{NodeFacts, put_info, put_word};
 pub use job::{Cursor, CursorCommand, Job, Output, Progress, Source};
 pub use schema::Schema;

@@ -8,7 +8,7 @@ use kvorum_commands::keyspace::KeyspaceMut as _;
 use kvorum_commands::{document_writes, run};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{LogIndex, Op};
-use kvorum_search::{INDEXING_BYTES_MAX, INDEXING_BYTES_MIN, Schema, is_oversized};
+use kvorum_search::INDEXING_BYTES_MIN;
 
 use crate::State;
 use crate::keyspace::KeyspaceWriter;
@@ -25,60 +25,43 @@ const COPY_FACTOR_MAX: u64 = 16;
 /// No shorter write is tried.
 pub const OVERSIZED_WRITE_BYTES_MIN: usize = INDEXING_BYTES_MIN / INDEXING_FACTOR_MAX;
 
-/// Checks writes against the memory with which one document may be indexed.
-#[derive(Clone, Copy)]
-pub struct DocumentLimit<'a> {
-    state: &'a State,
-    memory_max: usize,
+/// Whether a write is long enough to be tried, and may store a document.
+#[cold]
+#[must_use]
+pub fn may_be_oversized(state: &State, op: &Op<'_>) -> bool {
+    document_writes(op).any(|call| is_tried(state, call))
 }
 
-impl<'a> DocumentLimit<'a> {
-    /// Creates the check for a node that has this much memory for it.
-    #[must_use]
-    pub fn new(state: &'a State, bytes: u64) -> DocumentLimit<'a> {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        DocumentLimit { state, memory_max: bytes.clamp(INDEXING_BYTES_MIN, INDEXING_BYTES_MAX) }
-    }
+/// Whether a write makes a document too large for an index of this node.
+#[cold]
+#[must_use]
+pub fn is_oversized(state: &State, op: &Op<'_>) -> bool {
+    document_writes(op).filter(|call| is_tried(state, *call)).any(|call| {
+        // The earlier commands of a transaction may have deleted the stored document.
+        let is_first = !matches!(op, Op::Transaction(all) if all.calls(true).next() != Some(call));
+        let bytes_max = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
+        let stored = state.items(0, call.iter().skip(1).take(1)).next();
+        let stored = stored.filter(|it| is_first && it.size() <= bytes_max && !it.is_cold());
+        let exceeds = |item: &Item| exceeds_limit(state, item);
+        try_call(state, stored, call).store.table.items().any(exceeds)
+            && !stored.is_some_and(exceeds)
+    })
+}
 
-    /// Whether a write is long enough to be tried, and may store a document.
-    #[must_use]
-    pub fn concerns(self, op: &Op<'_>) -> bool {
-        document_writes(op).any(|call| self.is_tried(call))
-    }
+fn is_tried(state: &State, call: Call<'_>) -> bool {
+    Indexing::of(&state.store).document_limits().any(|(index, memory_max)| {
+        call.as_bytes().len() >= memory_max / INDEXING_FACTOR_MAX
+            && call.iter().any(|key| index.schema().covers(key))
+    })
+}
 
-    /// Whether a write makes a document too large.
-    #[must_use]
-    pub fn refuses(self, op: &Op<'_>) -> bool {
-        document_writes(op).filter(|call| self.is_tried(*call)).any(|call| {
-            // The earlier commands of a transaction may have deleted the stored document.
-            let is_first =
-                !matches!(op, Op::Transaction(all) if all.calls(true).next() != Some(call));
-            let bytes_max = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
-            let stored = self.state.items(0, call.iter().skip(1).take(1)).next();
-            let stored = stored.filter(|it| is_first && it.size() <= bytes_max && !it.is_cold());
-            let trial = try_call(self.state, stored, call);
-            let mut items = trial.store.table.items();
-            items.any(|it| self.is_exceeded_by(it))
-                && !stored.is_some_and(|it| self.is_exceeded_by(it))
-        })
-    }
-
-    fn schemas(self) -> impl Iterator<Item = &'a Schema> {
-        Indexing::of(&self.state.store).schemas()
-    }
-
-    fn is_tried(self, call: Call<'_>) -> bool {
-        call.as_bytes().len() >= self.memory_max / INDEXING_FACTOR_MAX
-            && self.schemas().any(|it| call.iter().any(|key| it.covers(key)))
-    }
-
-    fn is_exceeded_by(self, item: &Item) -> bool {
-        let Some(value) = item.collection() else { return false };
-        let seed = self.state.store.table.hash(b"search").as_number();
-        self.schemas()
-            .filter(|it| item.form().kind() == Some(it.kind) && it.covers(item.key()))
-            .any(|it| is_oversized(it, item.key(), value, seed, self.memory_max))
-    }
+fn exceeds_limit(state: &State, item: &Item) -> bool {
+    let Some(value) = item.collection() else { return false };
+    Indexing::of(&state.store).document_limits().any(|(index, memory_max)| {
+        item.form().kind() == Some(index.schema().kind)
+            && index.schema().covers(item.key())
+            && index.is_oversized(item.key(), value, memory_max)
+    })
 }
 
 /// Returns the result of a command on a state that has only the `stored` item.

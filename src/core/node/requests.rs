@@ -3,7 +3,7 @@
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::{Call, CallBuilder};
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Read, Request};
-use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
+use kvorum_state::document_limit::{OVERSIZED_WRITE_BYTES_MIN, may_be_oversized};
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
@@ -11,8 +11,7 @@ use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
 use crate::replicated::limits::admission::may_be_refused;
-use crate::requests::admission::AdmissionState;
-use crate::requests::admission::write_capacity_bytes;
+use crate::requests::admission::{AdmissionState, write_capacity_bytes};
 use crate::requests::authorization::Principal;
 use crate::requests::lookup::{as_string, returned_bytes};
 use crate::requests::replica_wait::Wait;
@@ -84,7 +83,7 @@ impl Node {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
             || matches!(command.op, Op::Call(_) | Op::Transaction(_))
                 && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
-                && self.replicated.gauges().document_limit().concerns(&command.op)
+                && may_be_oversized(self.state(), &command.op)
     }
 
     /// Estimates the size of the stored values that a call would return now.

@@ -425,6 +425,15 @@ impl Index {
         Put { work, lacks_memory }
     }
 
+    /// Whether adding a document would need more than `memory_max`.
+    #[must_use]
+    pub fn is_oversized(&self, key: &[u8], value: CollectionRef<'_>, memory_max: usize) -> bool {
+        self.schema.test_filter(key, value).0 && {
+            let (extract, _, failure) = extract(&self.schema, self.seed, memory_max, value);
+            failure.is_none() && extract.is_too_large()
+        }
+    }
+
     /// Returns the work of the comparison if a value has the same indexed fields as a document.
     fn check_unchanged(
         &self,
@@ -598,21 +607,6 @@ pub fn is_indexable(schema: &Schema, key: &[u8], value: CollectionRef<'_>) -> (b
     let (passes, tested) = schema.test_filter(key, value);
     let (_, work, failure) = extract(schema, 0, INDEXING_BYTES_MIN, value);
     (passes && failure.is_none(), tested + work)
-}
-
-/// Whether an index would need more than `memory_max` to add a document.
-#[must_use]
-pub fn is_oversized(
-    schema: &Schema,
-    key: &[u8],
-    value: CollectionRef<'_>,
-    seed: u64,
-    memory_max: usize,
-) -> bool {
-    schema.test_filter(key, value).0 && {
-        let (extract, _, failure) = extract(schema, seed, memory_max, value);
-        failure.is_none() && extract.is_too_large()
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@
 use kvorum_commands::Record;
 use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{Command, Op};
-use kvorum_state::document_limit::DocumentLimit;
 use kvorum_state::settings::record;
 use kvorum_state::store::search::{
     ExceededLimit, Indexing, maintain_indexes, set_headroom, set_indexing_bytes, settle_backlog,
@@ -130,12 +129,6 @@ impl<'a> Gauges<'a> {
         let free = config.physical_bytes.saturating_sub(used as u64);
         let limits = self.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
         limits.fold(free / 4, u64::min)
-    }
-
-    /// Returns the check for documents that this node could not index.
-    #[cold]
-    pub(crate) fn document_limit(self) -> DocumentLimit<'a> {
-        DocumentLimit::new(&self.0.state, self.indexing_bytes())
     }
 
     /// Returns the limit at which the indexes pause, if any.

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 pub use deletion::{DocumentWalk, WalkState};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::SETTINGS;
-use kvorum_search::Schema;
 pub use kvorum_search::{Catalog, Deletions};
+use kvorum_search::{Index, Schema};
 pub use reader::IndexReader;
 use upkeep::{Documents, Maintained};
 
@@ -307,9 +307,9 @@ impl<'a> Indexing<'a> {
         self.0.into_iter().flat_map(|it| &it.all)
     }
 
-    /// Returns the schema of each index.
-    pub(crate) fn schemas(self) -> impl Iterator<Item = &'a Schema> {
-        self.maintained().map(|it| &**it.index.schema())
+    /// Returns each index, and the memory with which it may add one document.
+    pub(crate) fn document_limits(self) -> impl Iterator<Item = (&'a Index, usize)> {
+        self.maintained().map(|it| (&it.index, it.indexing_bytes))
     }
 
     /// Returns the figures of each index.
