@@ -124,6 +124,9 @@ delays! {
     ClientPause, "client_pause", All,
         "CLIENT PAUSE is in effect",
         "wait for its end, or send CLIENT UNPAUSE to any node";
+    Freeing, "freeing", All,
+        "the memory is at its limit until flushed keys are freed or a snapshot has saved old values",
+        "try again, raise the limit that `kvorum status` shows, or use a faster disk for --data";
 }
 
 /// The delays of a node's writes since its start.
@@ -150,6 +153,12 @@ impl Delays {
     #[must_use]
     pub fn count(&self, delay: Delay) -> u64 {
         self.counts[delay as usize]
+    }
+
+    /// Whether a write was delayed for a reason recently.
+    #[must_use]
+    pub fn is_recent(&self, delay: Delay, now: Instant) -> bool {
+        self.series_of(delay, now).is_some()
     }
 
     /// Returns the latest delay, if it is recent.

@@ -6,6 +6,7 @@ mod documents;
 mod etcd;
 mod features;
 mod floor;
+mod freeing;
 mod golden;
 mod key_indexes;
 mod leases;

@@ -146,7 +146,7 @@ impl Expiry {
         // Any entry removes the expired hash fields, even one without keys.
         let is_empty = removed.peek().is_none();
         if is_empty && !is_record_next && !replicated.state.store.field_expiry.has_expired(time) {
-            // Flushed keys stay until the snapshot ends, and must not keep the leader busy.
+            // Flushed keys may wait for the snapshot, and must not keep the leader busy.
             self.is_deferred |= replicated.state.store.is_in_snapshot();
             return;
         }

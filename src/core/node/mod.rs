@@ -159,7 +159,6 @@ impl Node {
         self.shards.tick(&mut self.replicated);
         self.requests.forwarding.retry_now(&self.replicated);
         self.replicated.state.store.do_maintenance();
-        self.replicated.flush_wait_end.take_if(|_| !self.replicated.state.store.is_flushing());
         self.key_indexes.maintain(&mut self.replicated);
         // Applying yields after each slice, so that a long backlog does not starve the clients.
         self.replicated.applying.resume();

@@ -54,8 +54,6 @@ pub struct ReplicatedState {
     /// Set while the data is over a limit and no key may be evicted: when to search again.
     pub(crate) exhausted_until: Option<Instant>,
     pub(crate) refused: Option<Refused>,
-    /// Set once a write has waited for the running sweep of a flush: when such waits end.
-    pub(crate) flush_wait_end: Option<Instant>,
     /// Until then, this leader lets no follower commit first, because a write at a limit waits for
     /// the entries that a follower may have answered.
     pub(crate) announces_from: Instant,
@@ -91,7 +89,6 @@ impl ReplicatedState {
             version_state: VersionState::new(recovered_version),
             exhausted_until: None,
             refused: None,
-            flush_wait_end: None,
             announces_from: Instant::default(),
             delays: Delays::default(),
             index_builds: IndexBuilds::default(),

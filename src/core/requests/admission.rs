@@ -293,7 +293,8 @@ pub struct AdmissionState {
     applied: LogIndex,
     durable: Lsn,
     log_capacity: (u64, bool),
-    is_flushing: bool,
+    /// The memory of flushed keys and of a snapshot's former values.
+    freed_bytes: (u64, usize),
     /// The oldest forwarded write. Its refusal changes nothing else.
     first_forwarded: u64,
     /// Whether the pending reads or the forwarded requests are at their limit.
@@ -307,14 +308,14 @@ impl AdmissionState {
         first_forwarded: u64,
         has_full_queue: bool,
     ) -> AdmissionState {
-        let log = replicated.raft.log();
+        let (log, store) = (replicated.raft.log(), &replicated.state.store);
         AdmissionState {
             delay: delay_of_log(replicated),
             pressure: replicated.tier_pressure(),
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            is_flushing: replicated.state.store.is_flushing(),
+            freed_bytes: (store.flushed_bytes(), store.stray_bytes()),
             first_forwarded,
             has_full_queue,
         }

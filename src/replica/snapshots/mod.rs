@@ -41,7 +41,7 @@ use incremental::Incremental;
 use loading::Loading;
 use space::Space;
 use stopped::StoppedMembers;
-use throttle::Throttle;
+use throttle::{Throttle, delays_writes};
 use undo::Undo;
 use walking::Walking;
 
@@ -489,8 +489,10 @@ impl Snapshots {
         node: &mut Node,
         replies: &mut Vec<Reply>,
     ) {
-        let is_urgent =
-            self.is_taking() && self.incremental.tier(node).is_some() && self.lags_behind_log(node);
+        let delays_writes = delays_writes(now, node);
+        let is_urgent = self.is_taking()
+            && (delays_writes
+                || self.incremental.tier(node).is_some() && self.lags_behind_log(node));
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
             if node.store().stray_bytes() > STRAY_BYTES_MAX {
@@ -498,9 +500,8 @@ impl Snapshots {
             }
             return;
         }
-        if node.store().stray_bytes() - ColdItems::memory_bytes(node.store())
-            >= self.sizes.chunk_bytes
-        {
+        let stray_bytes = node.store().stray_bytes() - ColdItems::memory_bytes(node.store());
+        if stray_bytes >= self.sizes.chunk_bytes || delays_writes {
             self.chunks += send_strays(&mut self.jobs, node);
         }
         if let Some(items) = node.storage().snapshot_walk().take_cold_items() {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvorum_core::delays::Delay;
 use kvorum_core::state::store::tier::{STEP_BYTES, Tier};
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::limits::STRAY_BYTES_MAX;
@@ -39,6 +40,11 @@ impl Throttle {
     }
 }
 
+/// Whether writes wait for memory that a running snapshot may hold.
+pub(super) fn delays_writes(now: &Now, node: &Node) -> bool {
+    node.replicated().delays().is_recent(Delay::Freeing, now.monotonic)
+}
+
 impl Snapshots {
     /// Whether the log has grown much during the current snapshot.
     pub(super) fn lags_behind_log(&self, node: &Node) -> bool {
@@ -55,6 +61,7 @@ impl Snapshots {
             let queued = node.store().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
             self.lags_behind_log(node)
                 || self.pauses_log(now.monotonic)
+                || delays_writes(now, node)
                 || queued > THROTTLED_STRAY_BYTES_MAX
                 || Tier::is_enabled(node.store()) && queued > STEP_BYTES
                 // That pass cannot proceed during a snapshot.

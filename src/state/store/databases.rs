@@ -171,6 +171,23 @@ pub struct Databases {
     current: u8,
     /// The data bytes of the other ones, because each command compares the sum with a limit.
     other_bytes: u64,
+    /// The flushed items that await the sweep.
+    pub(super) flushed: Flushed,
+}
+
+/// The [`Size::Data`] and the [`Size::Floor`] of flushed items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Flushed {
+    pub(super) data_bytes: u64,
+    pub(super) floor_bytes: u64,
+}
+
+impl Flushed {
+    #[cold]
+    pub(super) fn subtract(&mut self, item: &Item) {
+        self.data_bytes -= Size::Data.of(item);
+        self.floor_bytes -= Size::Floor.of(item);
+    }
 }
 
 impl Index<u8> for Databases {
@@ -276,8 +293,10 @@ impl Store {
             }
             self.has_lapsed = false;
         }
-        let Database { keys, .. } = self.databases[database];
-        if keys > 0 {
+        let former = self.databases[database];
+        if former.keys > 0 {
+            self.databases.flushed.data_bytes += former.size(Size::Data);
+            self.databases.flushed.floor_bytes += former.size(Size::Floor);
             self.databases[database] = Database { flushed: version, ..Database::default() };
             self.maintenance.start_sweep();
             self.orders.flush(database);

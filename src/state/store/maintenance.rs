@@ -71,7 +71,7 @@ fn bucket_after(bucket: usize) -> Option<usize> {
 }
 
 impl Store {
-    /// Whether a snapshot walk is running, which suspends the maintenance of the table.
+    /// Whether a snapshot walk is running, which delays the maintenance of the table.
     #[must_use]
     pub fn is_in_snapshot(&self) -> bool {
         self.walk.is_some()
@@ -81,6 +81,13 @@ impl Store {
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.maintenance.is_sweeping()
+    }
+
+    /// Returns a lower bound of the memory that flushed items still take.
+    #[must_use]
+    pub fn flushed_bytes(&self) -> u64 {
+        let flushed = self.databases.flushed;
+        if self.tier.is_some() { flushed.floor_bytes } else { flushed.data_bytes }
     }
 
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
@@ -94,16 +101,17 @@ impl Store {
 
     #[inline]
     fn table_needs_maintenance(&self) -> bool {
-        let moves = !self.table.is_settled() || self.maintenance.has_pass();
-        (moves && self.walk.is_none())
-            || self.orders.needs_maintenance()
-            || self.slots.is_counting()
+        let has_work = match &self.walk {
+            None => !self.table.is_settled() || self.maintenance.has_pass(),
+            Some(walk) => self.maintenance.is_sweeping() && !walk.has_backlog(),
+        };
+        has_work || self.orders.needs_maintenance() || self.slots.is_counting()
     }
 
     /// Does a bounded amount of maintenance. It frees removed collections, and then works on the
     /// table in order of priority: rehashing under the current secret, building ordered indexes,
-    /// counting the keys of each slot, sweeping flushed items, and defragmenting. No item is moved
-    /// or swept during a snapshot walk, which relies on unvisited items staying in place.
+    /// counting the keys of each slot, sweeping flushed items, and defragmenting. A snapshot walk
+    /// suspends rehashing and defragmenting, and limits the sweep to the speed of its disk.
     pub fn do_maintenance(&mut self) {
         self.discarded.free_slice();
         let assembled = self.maintenance.assembled.as_ref();
@@ -124,7 +132,8 @@ impl Store {
             } else if let Some(bucket) = self.maintenance.sweeping {
                 items += 1 + self.table.buckets[bucket].len();
                 self.sweep(bucket);
-                self.maintenance.sweeping = bucket_after(bucket);
+                let has_flushed = self.databases.flushed.data_bytes > 0;
+                self.maintenance.sweeping = bucket_after(bucket).filter(|_| has_flushed);
             } else {
                 items += 1 + self.defragment();
             }
@@ -181,6 +190,9 @@ impl Store {
         self.table.buckets[bucket].iter().for_each(Item::prefetch_key);
         if !self.table.buckets[bucket].iter().any(|item| self.databases.is_flushed(item)) {
             return;
+        }
+        if let Some(walk) = &mut self.walk {
+            walk.before_sweep(bucket, &self.table.buckets[bucket], &self.databases);
         }
         let (former, hasher) = (std::mem::take(&mut self.table.buckets[bucket]), self.table.hasher);
         self.table.recent.take();

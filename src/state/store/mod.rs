@@ -23,6 +23,7 @@ use crate::digest::Sum;
 
 pub use attributes::PackedAttributes;
 pub(crate) use buffer::Buffer;
+use databases::Flushed;
 pub(crate) use databases::Fullness;
 pub use databases::{Databases, Size};
 pub use deadlines::{Clock, Deadlines, Expiry};
@@ -276,7 +277,7 @@ impl Store {
     /// Returns what [`bytes`](Store::bytes) should be. It passes over all items.
     ///
     /// # Panics
-    /// If the count of the bytes that can be spilled is wrong.
+    /// If the count of the bytes that are flushed or can be spilled is wrong.
     #[must_use]
     pub fn bytes_from_scratch(&self) -> usize {
         let (mut deadlines, mut leases) = (Deadlines::default(), Leases::default());
@@ -288,6 +289,10 @@ impl Store {
             item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
             leases.insert(hash, item);
         }
+        let mut flushed = self.databases.flushed;
+        let items = self.table.items().filter(|item| self.databases.is_flushed(item));
+        items.for_each(|item| flushed.subtract(item));
+        assert_eq!(flushed, Flushed::default());
         let live = self.table.items().filter(|item| !self.databases.is_flushed(item));
         assert_eq!(
             self.databases.size(Size::Floor),
@@ -478,7 +483,9 @@ impl Store {
             self.field_expiry.remove(item);
             self.discarded.add(item.resident_large());
         }
-        if !self.databases.is_flushed(item) {
+        if self.databases.is_flushed(item) {
+            self.databases.flushed.subtract(item);
+        } else {
             self.databases[item.database()].subtract(item);
             self.leave_tombstone(item.database(), item.key(), item.created());
             self.orders.set(hash, item, false);

@@ -261,8 +261,8 @@ impl<'a> Eviction<'a> {
     /// eviction.
     #[must_use]
     pub fn is_reclaiming(self) -> bool {
-        (!self.store.table.is_settled() || self.store.maintenance.is_sweeping())
-            && self.store.walk.is_none()
+        !self.store.table.is_settled()
+            || self.store.maintenance.is_sweeping()
             || Indexing::of(self.store).is_reclaiming()
     }
 

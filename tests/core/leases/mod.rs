@@ -158,7 +158,10 @@ impl World {
 fn a_flushed_key_that_expires_during_a_snapshot_does_not_keep_the_leader_busy() {
     let mut world = World::new();
     world.call("SET k v PX 100");
+    world.call("SETRANGE large 2000000 x");
     world.node.storage().snapshot_walk().begin().expect("the state is between two entries");
+    // The sweep pauses until the snapshot has saved that value.
+    world.call("DEL large");
     world.call("FLUSHDB");
     world.run(200);
     assert!(world.node.store().expiry().first_end().is_some(), "the key is not reclaimed yet");

@@ -59,7 +59,8 @@ impl Evictor {
             return None;
         }
         let (gauges, pending) = (replicated.gauges(), replicated.gauges().pending_bytes());
-        gauges.checked().find(|it| it.projected(pending) > it.max && !it.has_no_space())
+        let mut lasting = gauges.checked().map(|it| gauges.lasting(it));
+        lasting.find(|it| it.projected(pending) > it.max && !it.has_no_space())
     }
 
     /// Returns whether the next tick has keys to evict, so that it is due at once.
@@ -246,5 +247,6 @@ fn overfull_databases(replicated: &ReplicatedState) -> impl Iterator<Item = (u8,
 }
 
 fn is_over_limit(replicated: &ReplicatedState) -> bool {
-    replicated.gauges().checked().any(|it| it.used > it.max)
+    let gauges = replicated.gauges();
+    gauges.checked().any(|it| gauges.lasting(it).used > it.max)
 }

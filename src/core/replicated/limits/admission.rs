@@ -139,8 +139,12 @@ fn check_at_limit(
         false => need_of(replicated, command),
     };
     let (pending, bytes) = (replicated.gauges().pending_bytes(), || command.encoded_len() as u64);
-    if need > MemoryNeed::Reserve && !can_evict && gauge.resource != Resource::Disk {
-        Delay::Applying.wait_if(awaits_flush(replicated))?;
+    if need > MemoryNeed::Reserve {
+        // The write may follow the reply to a deletion, whose memory is not free yet.
+        let lasting = replicated.gauges().lasting(gauge);
+        let may_fit =
+            replicated.state.store.is_flushing() || lasting.fits(can_evict, pending, bytes);
+        Delay::Freeing.wait_if(lasting != gauge && may_fit)?;
     }
     match need {
         MemoryNeed::Always | MemoryNeed::Script if can_evict => Err(Delay::Eviction.into()),
@@ -167,17 +171,6 @@ fn check_at_limit(
             Err(refusal.into())
         }
     }
-}
-
-/// Whether a write waits for the memory of flushed keys, because it may follow the flush's reply.
-/// The wait is short, because a snapshot suspends the sweep, and deletions may be queued after it.
-fn awaits_flush(replicated: &mut ReplicatedState) -> bool {
-    let now = replicated.raft.now();
-    replicated.state.store.is_flushing()
-        && now
-            < *replicated
-                .flush_wait_end
-                .get_or_insert(now.after(replicated.config.election_timeout))
 }
 
 /// Returns the refusal that names the resource of the disks that has run out.
@@ -237,7 +230,7 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(it)) {
+    for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(gauges.lasting(it))) {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.

@@ -208,6 +208,19 @@ impl Gauges<'_> {
         Some(Gauge { resource, used, max })
     }
 
+    /// Returns a gauge without the memory that is about to be freed: that of flushed keys, and of
+    /// the former values that a running snapshot has yet to write.
+    #[inline]
+    pub(crate) fn lasting(self, gauge: Gauge) -> Gauge {
+        let store = &self.0.state.store;
+        let freed = match gauge.resource {
+            Resource::Memory => store.flushed_bytes() + store.stray_bytes() as u64,
+            Resource::Floor => store.flushed_bytes(),
+            Resource::Disk => 0,
+        };
+        Gauge { used: gauge.used.saturating_sub(freed), ..gauge }
+    }
+
     #[inline]
     fn floor_max(self) -> Option<u64> {
         // A failover to a small node must not empty a cache.

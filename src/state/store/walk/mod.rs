@@ -6,8 +6,8 @@
 //! Every item of the cut is therefore written exactly once, in a slice or as a stray, and no newer
 //! item is.
 //!
-//! Growing a bucket moves its items to other cells. If the walk is in the middle of that bucket,
-//! its unvisited items become strays first.
+//! Growing or sweeping a bucket moves its items to other cells. If the walk is in the middle of
+//! that bucket, its unvisited items become strays first.
 //!
 //! A large collection is never copied. The walk keeps a reference to it, which later writes leave
 //! unchanged, and writes it piece by piece before it visits further cells.
@@ -21,6 +21,7 @@ use kvorum_collections::Pieces;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DB_SLOTS;
 
+use crate::store::databases::Databases;
 use crate::store::garbage::Discarded;
 use crate::store::tier::Tier;
 use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, Table, bucket_of};
@@ -33,6 +34,9 @@ const LOOKAHEAD: usize = 32;
 
 /// Size of the buffers for strays, unless an item is larger.
 const STRAY_PIECE_BYTES: usize = 128 << 10;
+
+/// The sweep pauses while the strays take this much, so that the disk sets its pace.
+const SWEPT_STRAY_BYTES_MAX: usize = 1 << 20;
 
 /// The size of a large collection's pieces, unless an element is larger.
 const PIECE_BYTES: usize = 64 << 10;
@@ -296,6 +300,20 @@ impl Walk {
         if number == self.bucket {
             self.keep_rest(bucket);
         }
+    }
+
+    /// Whether enough waits to be written that the sweep must not add more.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.stray_bytes >= SWEPT_STRAY_BYTES_MAX || !self.large.is_empty()
+    }
+
+    /// Prepares for the sweep of bucket `number`, which removes its flushed items.
+    pub(super) fn before_sweep(&mut self, number: usize, bucket: &Bucket, databases: &Databases) {
+        if number <= self.bucket {
+            return self.leave(number, bucket);
+        }
+        bucket.iter().filter(|it| databases.is_flushed(it)).for_each(|it| self.keep(number, it));
     }
 
     fn next_bucket(&mut self) {

@@ -76,6 +76,12 @@ impl Walked {
         self.next = self.next.next();
     }
 
+    fn flush(&mut self) {
+        self.store.flush(self.next, 0, false);
+        self.model.clear();
+        self.next = self.next.next();
+    }
+
     fn begin(&mut self) {
         self.store.begin_walk(LogIndex(self.next.0 - 1));
         self.cut = Some(self.model.clone());
@@ -120,6 +126,9 @@ impl Walked {
         }
         self.take_strays();
         self.store.end_walk();
+        while self.store.needs_maintenance() {
+            self.store.do_maintenance();
+        }
         let cut = self.cut.take().expect("a walk went on");
         assert!(self.found == cut, "{} items of {}", self.found.len(), cut.len());
         for (key, (version, value)) in &self.model {
@@ -162,6 +171,8 @@ enum Step {
         bytes_max: usize,
     },
     TakeStrays,
+    Flush,
+    Sweep,
     End,
 }
 
@@ -178,6 +189,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (cells_max, bytes_max)
             .prop_map(|(cells_max, bytes_max)| Step::Slice { cells_max, bytes_max }),
         1 => Just(Step::TakeStrays),
+        1 => Just(Step::Flush),
+        2 => Just(Step::Sweep),
         1 => Just(Step::End),
     ]
 }
@@ -294,6 +307,8 @@ mod slow {
                     }
                     Step::Slice { cells_max, bytes_max } => walked.slice(cells_max, bytes_max),
                     Step::TakeStrays => walked.take_strays(),
+                    Step::Flush => walked.flush(),
+                    Step::Sweep => walked.store.do_maintenance(),
                     Step::End => {
                         walked.end();
                         walked.begin();
