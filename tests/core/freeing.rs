@@ -19,8 +19,8 @@ struct Server {
     node: Node,
     now: Now,
     out: Output,
-    /// The number of items that the snapshot has received.
-    saved: usize,
+    /// The number of items that the snapshot has yet to receive.
+    unsaved: u64,
 }
 
 impl Driver for Server {
@@ -39,12 +39,13 @@ impl Server {
     fn in_snapshot(evict: Evict) -> Server {
         let node = start(NodeConfig { evict, ..lone_config() }, &[]);
         let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
-        let mut server = Server { node, now, out: Output::default(), saved: 0 };
+        let mut server = Server { node, now, out: Output::default(), unsaved: 0 };
         server.wait();
         let fill = format!("for i = 1, {KEYS} do redis.call('SETRANGE', i, 400, 'x') end");
         server.run(0, &["EVAL", &fill, "0"]);
         server.run(1, &["SET", "kept", "1"]);
-        server.node.storage().snapshot_walk().begin().expect("the node is idle");
+        let head = server.node.storage().snapshot_walk().begin().expect("the node is idle");
+        server.unsaved = head.keys;
         server
     }
 
@@ -82,7 +83,7 @@ impl Server {
 
     fn save_strays(&mut self) {
         while let Some((items, _)) = self.node.storage().snapshot_walk().take_strays() {
-            self.saved += items as usize;
+            self.unsaved -= u64::from(items);
         }
     }
 
@@ -107,7 +108,7 @@ impl Server {
         let rest = walk.next_items(usize::MAX, usize::MAX, &mut Vec::new());
         self.save_strays();
         assert!(rest.is_last);
-        assert_eq!(self.saved + rest.items as usize, KEYS + 1);
+        assert_eq!(u64::from(rest.items), self.unsaved);
     }
 }
 
