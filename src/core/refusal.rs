@@ -196,8 +196,9 @@ impl Refusal {
                  later (see INFO search)"
             }
             Refusal::DocumentTooLarge => {
-                "the document needs more memory than the leader has for indexing it, not applied; \
-                 split the document, or add memory"
+                "the document needs more memory for its index than --memory-max, --resident-max \
+                 or a quarter of the leader's free memory, not applied; split the document, index \
+                 fewer of its fields, or add memory"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; start any voter that is down, or \

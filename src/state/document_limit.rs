@@ -1,8 +1,7 @@
-//! Lets the leader refuse a document that it could not index.
+//! Lets the leader refuse a write that brings a document which is too large to index.
 //!
-//! Each long command runs on a copy of its document, so the cost follows the request. A document
-//! that is older than its index, or that short commands or scripts build, can still be too large.
-//! It then pauses its index.
+//! A write with a long command runs on copies of its documents, so the cost follows the request.
+//! A document that grows in other ways, or is older than its index, is indexed beyond this limit.
 
 use kvorum_commands::keyspace::KeyspaceMut as _;
 use kvorum_commands::{document_writes, run};
@@ -19,60 +18,81 @@ use crate::store::search::Indexing;
 /// Indexing a field takes at most this multiple of its size.
 const INDEXING_FACTOR_MAX: usize = 256;
 
-/// A stored document is copied only if it has at most this multiple of the command's size.
+/// The stored documents that are copied for a command have at most this multiple of its size.
 const COPY_FACTOR_MAX: u64 = 16;
 
 /// No shorter write is tried.
 pub const OVERSIZED_WRITE_BYTES_MIN: usize = INDEXING_BYTES_MIN / INDEXING_FACTOR_MAX;
 
-/// Whether a write is long enough to be tried, and may store a document.
-#[cold]
-#[must_use]
-pub fn may_be_oversized(state: &State, op: &Op<'_>) -> bool {
-    document_writes(op).any(|call| is_tried(state, call))
+/// The memory for indexing one document of a state.
+#[derive(Clone, Copy)]
+pub struct DocumentLimit<'a> {
+    /// The applied state.
+    pub state: &'a State,
+    /// The limit.
+    pub bytes: usize,
 }
 
-/// Whether a write makes a document too large for an index of this node.
-#[cold]
-#[must_use]
-pub fn is_oversized(state: &State, op: &Op<'_>) -> bool {
-    document_writes(op).filter(|call| is_tried(state, *call)).any(|call| {
-        // The earlier commands of a transaction may have deleted the stored document.
-        let is_first = !matches!(op, Op::Transaction(all) if all.calls(true).next() != Some(call));
-        let bytes_max = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
-        let stored = state.items(0, call.iter().skip(1).take(1)).next();
-        let stored = stored.filter(|it| is_first && it.size() <= bytes_max && !it.is_cold());
-        let exceeds = |item: &Item| exceeds_limit(state, item);
-        try_call(state, stored, call).store.table.items().any(exceeds)
-            && !stored.is_some_and(exceeds)
-    })
-}
-
-fn is_tried(state: &State, call: Call<'_>) -> bool {
-    Indexing::of(&state.store).document_limits().any(|(index, memory_max)| {
-        call.as_bytes().len() >= memory_max / INDEXING_FACTOR_MAX
-            && call.iter().any(|key| index.schema().covers(key))
-    })
-}
-
-fn exceeds_limit(state: &State, item: &Item) -> bool {
-    let Some(value) = item.collection() else { return false };
-    Indexing::of(&state.store).document_limits().any(|(index, memory_max)| {
-        item.form().kind() == Some(index.schema().kind)
-            && index.schema().covers(item.key())
-            && index.is_oversized(item.key(), value, memory_max)
-    })
-}
-
-/// Returns the result of a command on a state that has only the `stored` item.
-fn try_call(state: &State, stored: Option<&Item>, call: Call<'_>) -> State {
-    let mut trial = State::new(state.store.secret(), SessionBounds::default());
-    trial.metadata.version = state.metadata.version;
-    let State { store, metadata, history, scripts, args, reply, .. } = &mut trial;
-    let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, LogIndex(1));
-    if let Some((item, value)) = stored.zip(stored.and_then(Item::collection)) {
-        writer.put(item.key(), value.to_owned(), None);
+impl DocumentLimit<'_> {
+    /// Whether a write is long enough to be tried, and may store a document.
+    #[cold]
+    #[must_use]
+    pub fn may_refuse(self, op: &Op<'_>) -> bool {
+        document_writes(op).any(|call| self.is_long(call))
     }
-    run(&mut writer, call, args, reply);
-    trial
+
+    /// Whether a write leaves a document that is too large for an index, and was not before.
+    #[cold]
+    #[must_use]
+    pub fn refuses(self, op: &Op<'_>) -> bool {
+        if !self.may_refuse(op) {
+            return false;
+        }
+        let stored = |item: &Item| self.state.items(0, [item.key()].into_iter()).next();
+        let was_exceeded = |item| stored(item).is_some_and(|it| self.is_exceeded_by(it));
+        let trial = self.try_write(op);
+        trial.store.table.items().any(|item| self.is_exceeded_by(item) && !was_exceeded(item))
+    }
+
+    fn is_long(self, call: Call<'_>) -> bool {
+        call.as_bytes().len() >= self.bytes / INDEXING_FACTOR_MAX
+            && Indexing::of(&self.state.store)
+                .indexes()
+                .any(|index| call.iter().any(|key| index.schema().covers(key)))
+    }
+
+    fn is_exceeded_by(self, item: &Item) -> bool {
+        let Some(value) = (!item.is_cold()).then(|| item.collection()).flatten() else {
+            return false;
+        };
+        Indexing::of(&self.state.store).indexes().any(|index| {
+            item.form().kind() == Some(index.schema().kind)
+                && index.schema().covers(item.key())
+                && index.is_oversized(item.key(), value, self.bytes)
+        })
+    }
+
+    /// Returns the result of a write on a state that has only the documents of its long commands.
+    fn try_write(self, op: &Op<'_>) -> State {
+        let mut trial = State::new(self.state.store.secret(), SessionBounds::default());
+        trial.metadata.version = self.state.metadata.version;
+        let State { store, metadata, history, scripts, args, reply, .. } = &mut trial;
+        let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, LogIndex(1));
+        for call in document_writes(op).filter(|call| self.is_long(*call)) {
+            let mut budget = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
+            for item in self.state.items(0, call.iter().skip(1)) {
+                if let Some(rest) = budget.checked_sub(item.size()).filter(|_| !item.is_cold())
+                    && let Some(value) = item.collection()
+                {
+                    budget = rest;
+                    writer.put(item.key(), value.to_owned(), None);
+                }
+            }
+        }
+        for call in document_writes(op) {
+            reply.clear();
+            run(&mut writer, call, args, reply);
+        }
+        trial
+    }
 }

@@ -71,12 +71,34 @@ fn a_document_that_is_too_large_to_index_is_refused() {
     let replies = client.pipeline(&["MULTI", &append, "EXPIRE j 900", "EXEC"]);
     assert!(replies[3].contains("the document needs more memory"), "{}", replies[3]);
     assert_eq!(ask(&mut client, &format!("HSETNX doc:1 t {list}")), ":0");
+    let replies = client.pipeline(&["MULTI", &write, "HSET doc:1 t x", "EXEC"]);
+    assert_eq!(replies[3], "*2 :0 :0 ", "only the result of a transaction counts");
+    assert_eq!(ask(&mut client, "JSON.SET first $ []"), "+OK");
+    let reply = ask(&mut client, &format!("JSON.MSET first $ [] j $ {array}"));
+    assert!(reply.contains("the document needs more memory"), "{reply}");
     // The size alone is no reason.
     let repeated = format!("HSET doc:3 t {}y", "x,".repeat(500_000));
     for line in [format!("HSET other t {list}"), format!("HSET doc:2 raw {list}"), repeated] {
         assert_eq!(call(&cluster, follower, &line), ":1");
     }
     assert_eq!(call(&cluster, follower, "FT.SEARCH h @t:{y} NOCONTENT"), "*2 :1 $5 doc:3");
+}
+
+#[test]
+fn a_large_document_that_no_request_contains_is_found() {
+    let tags =
+        "local tags = {} for n = 1, 450000 do tags[n] = n end tags = table.concat(tags, ',')";
+    for store in [
+        "redis.call('HSET', 'doc:1', 't', tags)",
+        "redis.call('HSET', 'draft', 't', tags) redis.call('RENAME', 'draft', 'doc:1')",
+    ] {
+        let cluster = Cluster::start_with(1, 0, &["--memory-max=100mb"]);
+        let mut client = Resp::connect(cluster.address(1));
+        assert_eq!(ask(&mut client, "FT.CREATE h PREFIX 1 doc: SCHEMA t TAG"), "+OK");
+        client.send(&["EVAL", &format!("{tags} {store} return 1"), "0"]);
+        assert_eq!(client.next(), ":1 ");
+        assert_eq!(ask(&mut client, "FT.SEARCH h @t:{449999} NOCONTENT"), "*2 :1 $5 doc:1");
+    }
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
     })
 }
 
-/// Returns the commands of a write that can store a hash or a JSON document in database 0.
+/// Returns the commands of a write that can change a hash or a JSON document in database 0.
 pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = Call<'a>> + use<'a> {
     let (one, all) = match *op {
         Op::Call(call) => (Some(call), None),
@@ -62,8 +62,8 @@ pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = Call<'a>> + use<
     one.into_iter().chain(all.into_iter().flatten()).filter(|call| {
         call.database() == 0
             && CommandNumber::of_call(*call).row().is_some_and(|row| {
-                row.grows_data()
-                    && (matches!(row.about.group, "hash" | "json") || row.name == "restore")
+                row.has(Flag::Write) && matches!(row.about.group, "hash" | "json")
+                    || matches!(row.name, "restore" | "del" | "unlink")
             })
     })
 }

@@ -3,7 +3,7 @@
 use kvorum_protocol::Quorum;
 use kvorum_protocol::command::{Call, CallBuilder};
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Read, Request};
-use kvorum_state::document_limit::{OVERSIZED_WRITE_BYTES_MIN, may_be_oversized};
+use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
@@ -83,7 +83,7 @@ impl Node {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
             || matches!(command.op, Op::Call(_) | Op::Transaction(_))
                 && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
-                && may_be_oversized(self.state(), &command.op)
+                && self.replicated.document_limit().may_refuse(&command.op)
     }
 
     /// Estimates the size of the stored values that a call would return now.

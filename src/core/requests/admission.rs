@@ -5,7 +5,7 @@ use kvorum_commands::{cluster_version_of, may_begin_import};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
-use kvorum_state::document_limit::{OVERSIZED_WRITE_BYTES_MIN, is_oversized};
+use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::import::is_following;
 use kvorum_state::store::tier::Pressure;
 
@@ -139,7 +139,7 @@ impl Admission {
         if replicated.gauges().are_checked() {
             check_limits(replicated, sender, command)?;
         }
-        if bytes >= OVERSIZED_WRITE_BYTES_MIN && is_oversized(&replicated.state, &command.op) {
+        if bytes >= OVERSIZED_WRITE_BYTES_MIN && replicated.document_limit().refuses(&command.op) {
             return Err(Refusal::DocumentTooLarge.into());
         }
         let index = if is_early {

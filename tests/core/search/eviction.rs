@@ -202,12 +202,10 @@ fn a_write_to_a_full_cache_does_not_wait_for_a_whole_backlog() {
 }
 
 #[test]
-fn a_document_is_indexed_within_the_physical_memory_and_the_limit() {
-    for (physical_mib, limit_mib, reply) in [
-        (1024, None, "*1 :1"),
-        (256, None, "-OOM the document 'k'"),
-        (1024, Some(128), "-OOM the document 'k'"),
-    ] {
+fn a_stored_document_is_indexed_within_the_physical_memory_whatever_the_limit() {
+    for (physical_mib, limit_mib, reply) in
+        [(1024, None, "*1 :1"), (256, None, "-OOM the document 'k'"), (1024, Some(128), "*1 :1")]
+    {
         let physical_bytes = physical_mib << 20;
         let memory_max = limit_mib.map(|mib| mib << 20);
         let mut cache = Cache::with(NodeConfig { physical_bytes, memory_max, ..lone_config() });

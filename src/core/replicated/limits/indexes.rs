@@ -8,6 +8,8 @@
 use kvorum_commands::Record;
 use kvorum_protocol::resp::parse_integer;
 use kvorum_protocol::{Command, Op};
+use kvorum_search::{INDEXING_BYTES_MAX, INDEXING_BYTES_MIN};
+use kvorum_state::document_limit::DocumentLimit;
 use kvorum_state::settings::record;
 use kvorum_state::store::search::{
     ExceededLimit, Indexing, maintain_indexes, set_headroom, set_indexing_bytes, settle_backlog,
@@ -120,15 +122,13 @@ impl<'a> Gauges<'a> {
         free.min().map_or(u64::MAX, |bytes| bytes / INDEX_FACTOR)
     }
 
-    /// Returns the memory with which one document may be indexed: a quarter of the physical memory
-    /// that the data leaves free, but no more than a memory limit. Three nodes may share a host,
-    /// and index the document at the same time.
+    /// Returns the memory with which a stored document is indexed: a quarter of the physical memory
+    /// that the data leaves free. Three nodes may share a host, and index it at the same time. Like
+    /// any one command, the document may exceed a memory limit, because searches must find it.
     fn indexing_bytes(self) -> u64 {
         let ReplicatedState { config, state, .. } = self.0;
         let used = Tier::of(&state.store).map_or(state.bytes(), Tier::resident_bytes);
-        let free = config.physical_bytes.saturating_sub(used as u64);
-        let limits = self.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
-        limits.fold(free / 4, u64::min)
+        config.physical_bytes.saturating_sub(used as u64) / 4
     }
 
     /// Returns the limit at which the indexes pause, if any.
@@ -159,6 +159,16 @@ impl ReplicatedState {
         maintain_indexes(&mut self.state.store, self.state.metadata.db_index(0), limit);
         self.track_index_builds();
         self.record_index_bytes();
+    }
+
+    /// Returns the limit beyond which the leader refuses a document.
+    #[cold]
+    pub(crate) fn document_limit(&self) -> DocumentLimit<'_> {
+        let gauges = self.gauges();
+        let limits = gauges.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
+        let bytes = limits.fold(gauges.indexing_bytes(), u64::min).try_into().unwrap_or(usize::MAX);
+        let bytes = bytes.clamp(INDEXING_BYTES_MIN, INDEXING_BYTES_MAX);
+        DocumentLimit { state: &self.state, bytes }
     }
 
     /// Updates the memory with which one document may be indexed.

@@ -307,9 +307,9 @@ impl<'a> Indexing<'a> {
         self.0.into_iter().flat_map(|it| &it.all)
     }
 
-    /// Returns each index, and the memory with which it may add one document.
-    pub(crate) fn document_limits(self) -> impl Iterator<Item = (&'a Index, usize)> {
-        self.maintained().map(|it| (&it.index, it.indexing_bytes))
+    /// Returns each index.
+    pub(crate) fn indexes(self) -> impl Iterator<Item = &'a Index> {
+        self.maintained().map(|it| &it.index)
     }
 
     /// Returns the figures of each index.

@@ -133,7 +133,7 @@ pub(super) struct Maintained {
     /// exceeded. A retry after each deletion would be too expensive.
     retry_bytes: usize,
     /// The memory with which one document may be indexed.
-    pub(super) indexing_bytes: usize,
+    indexing_bytes: usize,
     /// The last document that has needed more than `indexing_bytes`, and their value then.
     oversized: Option<(Box<[u8]>, usize)>,
     /// Whether the work of this turn has stopped for cold values or for memory.
