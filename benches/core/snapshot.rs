@@ -68,6 +68,7 @@ fn write(keys: u64, disk: &Arc<FileDisk>) -> SnapshotInfo {
         hash_seed: 0,
         metadata: state.metadata,
         tombstones: state.store.tombstones.clone().unwrap_or_default(),
+        term_crcs: Default::default(),
         state_hash: state.hash(),
         keys,
     };

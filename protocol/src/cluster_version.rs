@@ -284,7 +284,7 @@ rules! {
         hides_help_from_scripts,
         /// A plain `SET` or `MSET` is refused where it is applied, if a limit is reached there.
         checks_sets_on_apply,
-        /// A leader's probe has the checksum of the entry that it asks about.
+        /// A leader's probe, and a snapshot, have the checksums that identify terms.
         probes_with_checksums,
     }
 }

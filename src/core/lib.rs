@@ -76,8 +76,8 @@ pub use raft::{
     Ballot, ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind,
     EventReason, Fetch, Formation, Health, HealthReport, Keepalive, Leadership, LogEnd,
     MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record,
-    SnapshotFetch, SnapshotPart, SyncSetting, SyncState, TransferError, Violation, majority,
-    reached_by,
+    SnapshotFetch, SnapshotPart, SyncSetting, SyncState, TermCrcs, TransferError, Violation,
+    majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;

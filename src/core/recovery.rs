@@ -17,7 +17,7 @@ use kvorum_state::sessions::SessionBounds;
 use kvorum_state::store::HashSecret;
 use kvorum_state::store::tier::{self, Tier, Tiering};
 
-use crate::raft::{DirtyFlag, EntryId, LogEnd, LogStart, Terms};
+use crate::raft::{DirtyFlag, EntryId, LogEnd, LogStart};
 use crate::requests::authorization::UndecidedUsers;
 use crate::shards::Gap;
 use crate::snapshot::SnapshotHead;
@@ -125,14 +125,11 @@ impl Recovery {
     /// Starts from the state of a snapshot, before any log record is read.
     #[must_use]
     pub fn from_snapshot(head: SnapshotHead, state: State) -> Recovery {
-        let SnapshotHead { end, members, members_index, terms, .. } = head;
+        let terms = head.log_terms();
+        let SnapshotHead { end, members, members_index, .. } = head;
         Recovery {
             state,
-            log: LogStart {
-                committed: end,
-                terms: Terms::from_firsts(terms, end.index).expect("a snapshot's head is checked"),
-                ..LogStart::default()
-            },
+            log: LogStart { committed: end, terms, ..LogStart::default() },
             term: Term(0),
             voted_for: None,
             flag: DirtyFlag::default(),
@@ -221,7 +218,7 @@ impl Recovery {
             return Ok(());
         }
         self.learn_members(header, bytes)?;
-        self.log.terms.push(header.last_index(), header.term);
+        self.log.terms.push_batch(header, bytes.len() == batch::BATCH_HEADER_BYTES);
         if self.log.uncommitted.is_empty() && (self.is_alone() || self.is_decided(header)) {
             self.apply(header, bytes);
         } else {
@@ -507,6 +504,7 @@ mod tests {
             hash_seed: 1,
             metadata: StateMetadata::default(),
             tombstones: Tombstones::default(),
+            term_crcs: Default::default(),
             state_hash: 0,
             keys: 1,
         };

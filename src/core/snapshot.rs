@@ -16,7 +16,7 @@ use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
 use kvorum_state::metadata::StateMetadata;
 use kvorum_state::store::{Tombstones, VERSION_END};
 
-use crate::raft::{LogEnd, Terms};
+use crate::raft::{LogEnd, TermCrcs, Terms};
 
 const FIXED_BYTES: usize = 64;
 const TERM_BYTES: usize = 16;
@@ -42,9 +42,17 @@ pub struct SnapshotHead {
     pub metadata: StateMetadata,
     /// The recently removed keys. They follow the metadata, from cluster version 12 on.
     pub tombstones: Tombstones,
+    /// The checksums that identify `terms`. They follow the tombstones.
+    pub term_crcs: TermCrcs,
 }
 
 impl SnapshotHead {
+    /// Returns the terms of the log that continues after the snapshot.
+    pub(crate) fn log_terms(&self) -> Terms {
+        let terms = Terms::from_firsts(self.terms.clone(), self.end.index);
+        terms.expect("a snapshot's head is checked").with_crcs(self.term_crcs.clone())
+    }
+
     /// Appends the head in the layout above.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let terms = u32::try_from(self.terms.len()).expect("fewer than entries of one node's life");
@@ -90,6 +98,7 @@ impl SnapshotHead {
             members_index: LogIndex(u64_at(fixed, 56)),
             metadata: StateMetadata::default(),
             tombstones: Tombstones::default(),
+            term_crcs: TermCrcs::new(),
         };
         if head.members_index > end.index {
             return Err(DecodeError::Invalid("index of the member list"));
@@ -139,6 +148,7 @@ mod tests {
             keys: 2,
             metadata: StateMetadata::default(),
             tombstones: Tombstones::default(),
+            term_crcs: TermCrcs::new(),
         }
     }
 

@@ -31,6 +31,7 @@ pub fn head_of(state: &State) -> SnapshotHead {
         keys: state.store.len() as u64,
         metadata: state.metadata,
         tombstones: state.store.tombstones.clone().unwrap_or_default(),
+        term_crcs: Default::default(),
     }
 }
 
@@ -101,6 +102,7 @@ impl Living {
             keys: self.state.store.len() as u64,
             metadata: self.state.metadata,
             tombstones: self.state.store.tombstones.clone().unwrap_or_default(),
+            term_crcs: Default::default(),
         }
     }
 

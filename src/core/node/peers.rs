@@ -16,7 +16,8 @@ impl Node {
     /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
     pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
         self.replicated.raft.set_now(now);
-        let SnapshotHead { end, terms, members, members_index, .. } = head;
+        let terms = head.log_terms();
+        let SnapshotHead { end, members, members_index, .. } = head;
         if !self.replicated.raft.install(end, terms, members_index, members) {
             inject_bug!(
                 self.replicated,
@@ -165,7 +166,7 @@ impl Node {
     }
 }
 
-/// Whether the leader contradicts a committed entry, or an entry with the same index and term. Raft
+/// Whether the leader contradicts a committed entry, or has other entries of the same term. Raft
 /// rules out both, unless a voter has lost data while no member could notice it. Such a voter can
 /// reuse a term, so even this node's uncommitted entries may have been acknowledged.
 fn is_fork(raft: &Raft, append: &Append) -> bool {
@@ -175,8 +176,10 @@ fn is_fork(raft: &Raft, append: &Append) -> bool {
         _ => crc.zip(log.crc_at(index)).is_some_and(|(theirs, own)| theirs != own),
     };
     let mut headers = append.batches.iter().map(Batch::header);
-    let prev_crc = append.prev_crc.or(headers.clone().next().map(|first| first.prev_crc));
-    contradicts(append.prev, append.prev_term, prev_crc)
+    let prev_crc = headers.clone().next().map(|first| first.prev_crc);
+    let term_crcs = append.term_crc.zip(log.terms().crc_of(append.prev_term));
+    term_crcs.is_some_and(|(theirs, own)| theirs != own)
+        || contradicts(append.prev, append.prev_term, prev_crc)
         || headers.any(|it| {
             // The log has the checksum of its last committed batch, even if no longer the batch.
             let committed = log.committed().clamp(it.first_index, it.last_index());
@@ -213,9 +216,9 @@ mod tests {
         let now = Now { monotonic: Instant::default(), wall_ms: 1 };
         let start = *new().raft().log().end();
         let (paid, own) = batch_after(start, 2, &[b"paid"]);
-        let append = |term, prev: LogEnd, prev_crc, commit, batches| {
+        let append = |term, prev: LogEnd, term_crc, commit, batches| {
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
-            Message::Append(Append { term, prev, prev_term, prev_crc, commit, batches })
+            Message::Append(Append { term, prev, prev_term, term_crc, commit, batches })
         };
         let (open, other) = batch_after(start, 2, &[b"open"]);
         let (longer, longer_end) = batch_after(start, 2, &[b"paid", b"returned"]);
@@ -251,7 +254,7 @@ mod tests {
         let append = |term, prev: LogEnd, batches| {
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
             let commit = committed.index;
-            Message::Append(Append { term, prev, prev_term, prev_crc: None, commit, batches })
+            Message::Append(Append { term, prev, prev_term, term_crc: None, commit, batches })
         };
         let (_, other) = batch_after(start, 2, &[b"open"]);
         // Where the next leader continues, its batch's term and values, and whether that is a fork.

@@ -88,7 +88,7 @@ impl Raft {
     pub(crate) fn install(
         &mut self,
         end: LogEnd,
-        terms: Vec<(LogIndex, Term)>,
+        terms: Terms,
         members_index: LogIndex,
         members: MemberList,
     ) -> bool {
@@ -181,8 +181,7 @@ impl Following {
         true
     }
 
-    fn install_log(&mut self, local: &mut Local, end: LogEnd, terms: Vec<(LogIndex, Term)>) {
-        let terms = Terms::from_firsts(terms, end.index).expect("a snapshot's head is checked");
+    fn install_log(&mut self, local: &mut Local, end: LogEnd, terms: Terms) {
         let record = local.log.install(end, terms);
         local.keep_record(record);
         self.parked = Parked::default();

@@ -264,7 +264,7 @@ impl Log {
 
     fn stage(&mut self, batch: Batch) -> (Lsn, Record) {
         self.end = LogEnd::of(batch.header());
-        self.terms.push(self.end.index, self.end.term);
+        self.terms.push_batch(batch.header(), batch.is_gap());
         let lsn = self.take_lsn();
         if self.former_end > EntryId::default() && !self.lacks_former_end() {
             self.regained_by.get_or_insert(lsn);

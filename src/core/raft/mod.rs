@@ -102,7 +102,7 @@ pub use receive::Violation;
 pub use role::{Election, RaftRole};
 pub(crate) use space::Excessive;
 pub(crate) use stall::BYTES_PER_TIMEOUT;
-pub use terms::Terms;
+pub use terms::{TermCrcs, Terms};
 pub use transfer::TransferError;
 pub use uncertainty::Ballot;
 pub(crate) use unsynced::UNSYNCED_ENTRIES_MAX;

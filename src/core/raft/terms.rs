@@ -1,6 +1,14 @@
 //! A compact map from log indexes to terms.
 
-use kvorum_protocol::{LogIndex, Term};
+use std::collections::BTreeMap;
+
+use kvorum_protocol::{BatchHeader, LogIndex, Term};
+
+/// The checksum of each term's first batch with entries, where it is known.
+///
+/// A voter that has gone back to an old copy can lead a term again. The checksum tells the two
+/// apart, also after compaction. A [gap](kvorum_protocol::Batch::is_gap) would be equal in both.
+pub type TermCrcs = BTreeMap<Term, u32>;
 
 /// The terms of all entries from index 1. Terms never decrease along a log, so only the first index
 /// of each term is stored.
@@ -10,6 +18,9 @@ pub struct Terms {
     firsts: Vec<(LogIndex, Term)>,
     /// The last entry; 0 when there is none.
     last: LogIndex,
+    crcs: TermCrcs,
+    /// Whether the last term is known to have only gaps so far.
+    awaits_crc: bool,
 }
 
 impl Terms {
@@ -21,20 +32,35 @@ impl Terms {
         let ends = firsts.last().is_none_or(|(first, _)| *first <= last);
         let mut pairs = firsts.windows(2);
         let ascends = pairs.all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
-        (begins && ends && ascends).then_some(Terms { firsts, last })
+        (begins && ends && ascends).then(|| Terms { firsts, last, ..Terms::default() })
     }
 
-    /// Appends entries of `term` up to index `last`.
+    /// Adds the checksums that a snapshot has recorded.
+    #[must_use]
+    pub fn with_crcs(self, crcs: TermCrcs) -> Terms {
+        Terms { crcs, ..self }
+    }
+
+    /// Appends a batch.
     ///
     /// # Panics
     /// When the log would not grow, or the term would decrease.
-    pub fn push(&mut self, last: LogIndex, term: Term) {
+    pub fn push_batch(&mut self, header: &BatchHeader, is_gap: bool) {
+        self.push(header.last_index(), header.term);
+        if self.awaits_crc && !is_gap {
+            self.awaits_crc = false;
+            self.crcs.insert(header.term, header.crc);
+        }
+    }
+
+    fn push(&mut self, last: LogIndex, term: Term) {
         assert!(last > self.last, "the log grows");
         match self.firsts.last() {
             Some((_, latest)) if *latest == term => {}
             latest => {
                 assert!(latest.is_none_or(|(_, latest)| *latest < term), "terms never go down");
                 self.firsts.push((self.last.next(), term));
+                self.awaits_crc = true;
             }
         }
         self.last = last;
@@ -45,6 +71,21 @@ impl Terms {
         self.last = self.last.min(last);
         let kept = self.firsts.partition_point(|(first, _)| *first <= self.last);
         self.firsts.truncate(kept);
+        self.crcs = self.crcs_up_to(self.last);
+        self.awaits_crc = false;
+    }
+
+    /// Returns the checksum that identifies a term.
+    #[must_use]
+    pub fn crc_of(&self, term: Term) -> Option<u32> {
+        self.crcs.get(&term).copied()
+    }
+
+    /// Returns the checksums of the terms of the entries up to `last`.
+    #[must_use]
+    pub fn crcs_up_to(&self, last: LogIndex) -> TermCrcs {
+        let term = self.term_at(last.min(self.last)).expect("bounded by the last entry");
+        self.crcs.range(..=term).map(|(term, crc)| (*term, *crc)).collect()
     }
 
     /// Returns the term of an entry: 0 before the first entry, `None` after the last.
@@ -79,6 +120,8 @@ impl Terms {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op};
+
     use super::*;
 
     /// Entries 1 to 3 of term 1, 4 and 5 of term 4, 6 of term 6.
@@ -106,6 +149,24 @@ mod tests {
         terms.truncate(LogIndex(3));
         terms.push(LogIndex(4), Term(2));
         assert_eq!(terms.term_at(LogIndex(4)), Some(Term(2)));
+    }
+
+    #[test]
+    fn a_term_has_the_checksum_of_its_first_entries_or_none() {
+        // The snapshot ends within term 1, whose first batch is therefore unknown.
+        let mut terms = Terms::from_firsts(vec![(LogIndex(1), Term(1))], LogIndex(1)).unwrap();
+        let mut crcs = Vec::new();
+        for (term, is_gap) in [(1, false), (2, true), (2, false), (2, false), (3, false)] {
+            let mut builder = BatchBuilder::new(terms.last.next());
+            builder.push(&Command::new(Op::Noop));
+            let header = *builder.seal(Term(term), LogTimeMs(1), 0).unwrap().header();
+            terms.push_batch(&header, is_gap);
+            crcs.push(header.crc);
+        }
+        let found = |terms: &Terms| [1, 2, 3].map(|term| terms.crc_of(Term(term)));
+        assert_eq!(found(&terms), [None, Some(crcs[2]), Some(crcs[4])]);
+        terms.truncate(LogIndex(5));
+        assert_eq!(found(&terms), [None, Some(crcs[2]), None]);
     }
 
     #[test]

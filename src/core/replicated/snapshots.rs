@@ -51,6 +51,7 @@ impl SnapshotWalk<'_> {
             keys: replicated.state.store.len() as u64,
             metadata: replicated.state.metadata,
             tombstones: replicated.state.store.tombstones.clone().unwrap_or_default(),
+            term_crcs: replicated.raft.log().terms().crcs_up_to(end.index),
         })
     }
 

@@ -67,6 +67,7 @@ fn head(index: u64) -> SnapshotHead {
         hash_seed: 1,
         metadata: StateMetadata::default(),
         tombstones: Tombstones::default(),
+        term_crcs: Default::default(),
         state_hash: 0,
         keys: 0,
     }

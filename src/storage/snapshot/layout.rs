@@ -2,14 +2,15 @@
 
 use std::fmt;
 
-use kvorum_core::SnapshotHead;
+use bytes::{Buf as _, BufMut as _};
 use kvorum_core::snapshot::{u32_at, u64_at};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use kvorum_core::state::store::BUCKETS;
 use kvorum_core::state::store::Tombstones;
+use kvorum_core::{SnapshotHead, TermCrcs};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, PIECE_BYTES_MAX};
-use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
+use kvorum_protocol::{ClusterId, DecodeError, LogIndex, Term};
 
 use super::MAGIC;
 
@@ -246,6 +247,9 @@ impl HeadBody {
         if head.metadata.rules().watch_detects_passing_keys {
             head.tombstones.encode(out);
         }
+        if head.metadata.rules().probes_with_checksums {
+            encode_term_crcs(&head.term_crcs, out);
+        }
         head.encode(out);
     }
 
@@ -275,9 +279,28 @@ impl HeadBody {
             true => Tombstones::decode(&mut head)?,
             false => Tombstones::default(),
         };
-        let head = SnapshotHead { metadata, tombstones, ..SnapshotHead::decode(head)? };
+        let term_crcs = match metadata.rules().probes_with_checksums {
+            true => decode_term_crcs(&mut head).ok_or(DecodeError::Truncated)?,
+            false => TermCrcs::new(),
+        };
+        let head = SnapshotHead { metadata, tombstones, term_crcs, ..SnapshotHead::decode(head)? };
         Ok(HeadBody::Known(cluster, Box::new(head)))
     }
+}
+
+/// Appends `count u64`, and `term u64` and `crc u32` for each term.
+fn encode_term_crcs(crcs: &TermCrcs, out: &mut Vec<u8>) {
+    out.put_u64_le(crcs.len() as u64);
+    for (term, crc) in crcs {
+        out.put_u64_le(term.0);
+        out.put_u32_le(*crc);
+    }
+}
+
+fn decode_term_crcs(bytes: &mut &[u8]) -> Option<TermCrcs> {
+    (0..bytes.try_get_u64_le().ok()?)
+        .map(|_| Some((Term(bytes.try_get_u64_le().ok()?), bytes.try_get_u32_le().ok()?)))
+        .collect()
 }
 
 /// The body of the last chunk: totals for the whole file, including this chunk.

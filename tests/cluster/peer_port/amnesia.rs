@@ -320,8 +320,11 @@ mod slow {
 
     #[test]
     fn a_node_whose_writes_an_undetected_old_copy_has_lost_stops_and_keeps_them() {
-        // The length of the new leader's log, relative to the lost one.
-        for (difference, is_compacted) in [(-5, false), (0, false), (5, false), (5, true)] {
+        // The length of the new leader's log, relative to the lost one, and how many terms after
+        // the lost entries it has its own.
+        let in_memory = [(-5, 1, false), (0, 1, false), (5, 1, false)];
+        let compacted = [(5, 1, true), (5, 0, true)];
+        for (difference, later_terms, is_compacted) in in_memory.into_iter().chain(compacted) {
             let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min=1mb"]);
             assert_works(&cluster);
             let set_until = |cluster: &Cluster, index, value| {
@@ -342,11 +345,14 @@ mod slow {
 
             bring_back_as_volume_snapshot(&cluster, 3, &copy);
             [2, 3].into_iter().for_each(|id| cluster.start_node(id));
-            while cluster.node(cluster.leader()).status_number("term") <= former_term {
-                let leader = cluster.leader();
-                cluster.kill(leader);
-                cluster.start_node(leader);
-            }
+            let elect_until = |cluster: &mut Cluster, term| {
+                while cluster.node(cluster.leader()).status_number("term") < term {
+                    let leader = cluster.leader();
+                    cluster.kill(leader);
+                    cluster.start_node(leader);
+                }
+            };
+            elect_until(&mut cluster, former_term + later_terms);
             set_until(&cluster, 100_u64.saturating_add_signed(difference), "later");
             let (leader, large) = (cluster.node(cluster.leader()), "x".repeat(1 << 20));
             if is_compacted {
@@ -357,6 +363,8 @@ mod slow {
                     (leader.status_number("log_from") > 110).then_some(())
                 });
             }
+            // A restarted leader knows the reused term only from its snapshot.
+            elect_until(&mut cluster, former_term + 1);
             // Node 3 would otherwise be rejected, if node 1 has had the time to record its
             // progress.
             fs::remove_file(cluster.data(1).join("peers")).unwrap();

@@ -83,6 +83,7 @@ fn head(keys: u64, state_hash: u64) -> SnapshotHead {
         hash_seed: 5,
         metadata: StateMetadata::default(),
         tombstones: Tombstones::default(),
+        term_crcs: Default::default(),
         state_hash,
         keys,
     }

@@ -113,8 +113,8 @@ pub fn encode_durable(term: Term, last: LogIndex, out: &mut Vec<u8>) {
 }
 
 fn encode_append<'a>(append: &'a Append, out: &mut Vec<u8>) -> &'a [Batch] {
-    let Append { term, prev, prev_term, prev_crc, commit, batches } = append;
-    if let Some(crc) = *prev_crc {
+    let Append { term, prev, prev_term, term_crc, commit, batches } = append;
+    if let Some(crc) = *term_crc {
         assert!(batches.is_empty(), "a probe has no batches");
         put(out, kind::PROBE, 0, &[term.0, prev.0, prev_term.0, commit.0, crc.into()], 0);
         return &[];
@@ -194,7 +194,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let [_, _, _, _, crc] = fields(body)?;
             let crc = u32::try_from(crc).map_err(|_| DecodeError::Invalid("checksum"))?;
             let append = decode_append(&bytes.slice(..APPEND_HEAD_BYTES))?;
-            Message::Append(Append { prev_crc: Some(crc), ..append })
+            Message::Append(Append { term_crc: Some(crc), ..append })
         }
         kind::APPEND_REJECT => {
             let [own, prev, hint, hint_term] = fields(body)?;
@@ -295,7 +295,7 @@ fn decode_append(frame: &Bytes) -> Result<Append, DecodeError> {
         term: leader_term(leader)?,
         prev,
         prev_term,
-        prev_crc: None,
+        term_crc: None,
         commit: index(commit)?,
         batches: Vec::new(),
     };

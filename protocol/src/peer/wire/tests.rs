@@ -31,7 +31,7 @@ fn append(prev: u64, batches: usize, count: usize) -> Append {
         term: Term(9),
         prev: LogIndex(prev),
         prev_term: Term(u64::from(prev > 0)),
-        prev_crc: None,
+        term_crc: None,
         commit: LogIndex(prev),
         batches: Vec::new(),
     };
@@ -77,7 +77,7 @@ fn one_of_each() -> Vec<Message> {
         Message::VoteRequest { term, last, last_term, is_transfer: true },
         Message::VoteReply { term, granted: false },
         Message::Append(append(12, 2, 3)),
-        Message::Append(Append { prev_crc: Some(u32::MAX), ..append(12, 0, 0) }),
+        Message::Append(Append { term_crc: Some(u32::MAX), ..append(12, 0, 0) }),
         Message::AppendReject {
             term,
             prev: LogIndex(20),
