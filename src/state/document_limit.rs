@@ -1,4 +1,4 @@
-//! Lets the leader refuse a write that brings a document which is too large to index.
+//! Lets the leader refuse a write that stores a document which is too large to index.
 //!
 //! A write with a long command runs on copies of its documents, so the cost follows the request.
 //! A document that grows in other ways, or is older than its index, is indexed beyond this limit.
@@ -38,7 +38,7 @@ impl DocumentLimit<'_> {
     #[cold]
     #[must_use]
     pub fn may_refuse(self, op: &Op<'_>) -> bool {
-        document_writes(op).any(|call| self.is_long(call))
+        self.long_calls(op).next().is_some()
     }
 
     /// Whether a write leaves a document that is too large for an index, and was not before.
@@ -54,6 +54,11 @@ impl DocumentLimit<'_> {
         trial.store.table.items().any(|item| self.is_exceeded_by(item) && !was_exceeded(item))
     }
 
+    fn long_calls<'o>(self, op: &Op<'o>) -> impl Iterator<Item = Call<'o>> {
+        let storing = document_writes(op).filter_map(|(call, stores)| stores.then_some(call));
+        storing.filter(move |call| self.is_long(*call))
+    }
+
     fn is_long(self, call: Call<'_>) -> bool {
         call.as_bytes().len() >= self.bytes / INDEXING_FACTOR_MAX
             && Indexing::of(&self.state.store)
@@ -66,7 +71,8 @@ impl DocumentLimit<'_> {
             return false;
         };
         Indexing::of(&self.state.store).indexes().any(|index| {
-            item.form().kind() == Some(index.schema().kind)
+            item.database() == 0
+                && item.form().kind() == Some(index.schema().kind)
                 && index.schema().covers(item.key())
                 && index.is_oversized(item.key(), value, self.bytes)
         })
@@ -78,7 +84,7 @@ impl DocumentLimit<'_> {
         trial.metadata.version = self.state.metadata.version;
         let State { store, metadata, history, scripts, args, reply, .. } = &mut trial;
         let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, LogIndex(1));
-        for call in document_writes(op).filter(|call| self.is_long(*call)) {
+        for call in self.long_calls(op) {
             let mut budget = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
             for item in self.state.items(0, call.iter().skip(1)) {
                 if let Some(rest) = budget.checked_sub(item.size()).filter(|_| !item.is_cold())
@@ -89,7 +95,7 @@ impl DocumentLimit<'_> {
                 }
             }
         }
-        for call in document_writes(op) {
+        for (call, _) in document_writes(op) {
             reply.clear();
             run(&mut writer, call, args, reply);
         }

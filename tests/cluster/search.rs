@@ -73,6 +73,8 @@ fn a_document_that_is_too_large_to_index_is_refused() {
     assert_eq!(ask(&mut client, &format!("HSETNX doc:1 t {list}")), ":0");
     let replies = client.pipeline(&["MULTI", &write, "HSET doc:1 t x", "EXEC"]);
     assert_eq!(replies[3], "*2 :0 :0 ", "only the result of a transaction counts");
+    let replies = client.pipeline(&["MULTI", &write, "RENAME doc:1 raw", "HSET doc:1 t x", "EXEC"]);
+    assert_eq!(replies[4], "*3 :0 +OK :1 ");
     assert_eq!(ask(&mut client, "JSON.SET first $ []"), "+OK");
     let reply = ask(&mut client, &format!("JSON.MSET first $ [] j $ {array}"));
     assert!(reply.contains("the document needs more memory"), "{reply}");

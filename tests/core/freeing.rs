@@ -70,14 +70,16 @@ impl Server {
         let mut call = Vec::new();
         Call::encode(database, words.iter().map(|word| word.as_bytes()), &mut call);
         let command = Command::new(Op::Call(Call::written(&call)));
-        let outcome = self.node.write(&self.now, ReplyTo::new(0, 0), &command, &Options::default());
-        self.run_until_idle();
-        outcome
+        self.node.write(&self.now, ReplyTo::new(0, 0), &command, &Options::default())
+    }
+
+    fn append(&mut self, database: u8, words: &[&str]) {
+        let outcome = self.write(database, words);
+        assert!(matches!(outcome, WriteOutcome::Waiting(_)), "{words:?}: {outcome:?}");
     }
 
     fn run(&mut self, database: u8, words: &[&str]) {
-        let outcome = self.write(database, words);
-        assert!(matches!(outcome, WriteOutcome::Waiting(_)), "{words:?}: {outcome:?}");
+        self.append(database, words);
         self.wait();
     }
 
@@ -142,12 +144,42 @@ fn growing_commands_get_the_memory_of_a_flush_that_is_not_swept_yet() {
     let mut server = Server::in_snapshot(Evict::None);
     server.set_limit(server.node.store().bytes() as u64 + 100_000);
     server.run(0, &["FLUSHDB"]);
-    let mut calls = [(); 4].map(|()| Vec::new());
-    for (key, call) in ["a", "b", "c", "d"].into_iter().zip(&mut calls) {
-        Call::encode(0, ["SETRANGE", key, "500000", "x"].map(str::as_bytes).into_iter(), call);
-        let command = Command::new(Op::Call(Call::written(call)));
-        server.node.write(&server.now, ReplyTo::new(0, 0), &command, &Options::default());
+    for key in ["a", "b", "c", "d"] {
+        server.append(0, &["SETRANGE", key, "500000", "x"]);
     }
     server.run_until_idle();
     assert_eq!(server.node.store().keys(), 5);
+}
+
+#[test]
+fn a_large_collection_in_the_snapshot_does_not_hold_up_the_sweep() {
+    let mut server = Server::in_snapshot(Evict::None);
+    server.node.storage().snapshot_walk().end();
+    server.run(0, &["FLUSHDB"]);
+    server.run(0, &["EVAL", "for i = 1, 20000 do redis.call('SADD', 'set', 'm' .. i) end", "0"]);
+    server.node.storage().snapshot_walk().begin().expect("the node is idle");
+    let mut piece = Vec::new();
+    while piece.len() < 900 {
+        piece.clear();
+        assert!(!server.node.storage().snapshot_walk().next_items(1, 1000, &mut piece).is_last);
+    }
+    server.run(1, &["FLUSHDB"]);
+    assert!(!server.node.store().is_flushing());
+}
+
+#[test]
+fn a_pipeline_that_flushes_and_refills_stays_within_the_limit() {
+    let mut server = Server::in_snapshot(Evict::None);
+    server.node.storage().snapshot_walk().end();
+    server.run(0, &["FLUSHALL"]);
+    server.set_limit(LIMIT);
+    for key in 0..60 {
+        server.append(0, &["SETRANGE", &key.to_string(), "500000", "x"]);
+        if key % 6 == 5 {
+            server.append(0, &["FLUSHALL"]);
+        }
+    }
+    server.run_until_idle();
+    let bytes = server.node.store().bytes() as u64;
+    assert!(bytes < LIMIT + (1 << 20), "{bytes}");
 }

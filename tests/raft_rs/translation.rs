@@ -195,7 +195,15 @@ pub fn to_ours(
             let batches = theirs.entries.iter().map(|entry| dictionary.batch(entry)).collect();
             let commit = LogIndex(theirs.commit);
             let (prev, prev_term) = (index, log_term);
-            Message::Append(Append { term, prev, prev_term, term_crc: None, commit, batches })
+            Message::Append(Append {
+                term,
+                prev,
+                prev_term,
+                prev_crc: None,
+                term_crc: None,
+                commit,
+                batches,
+            })
         }
         MessageType::MsgAppendResponse if theirs.reject => {
             let (hint, hint_term) = (LogIndex(theirs.reject_hint), log_term);

@@ -120,7 +120,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
     let limit = match (phase, kind) {
         (Phase::Handshake, kind::HELLO..=kind::REFUSED) => HANDSHAKE_FRAME_BYTES_MAX,
         (Phase::Open, kind::APPEND | kind::FORWARD) => PEER_FRAME_BYTES_MAX,
-        (Phase::Open, kind::PROBE) => APPEND_HEAD_BYTES + 8,
+        (Phase::Open, kind::PROBE) => APPEND_HEAD_BYTES + 16,
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
         (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,

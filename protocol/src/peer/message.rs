@@ -231,8 +231,10 @@ pub struct Append {
     pub prev: LogIndex,
     /// Its term.
     pub prev_term: Term,
-    /// The checksum of the first batch with entries in `prev_term`. Only an Append without batches
-    /// can have it, because each batch has the checksum of its predecessor.
+    /// The checksum of the batch that contains `prev`. Only an Append without batches can have it,
+    /// because each batch has that of its predecessor.
+    pub prev_crc: Option<u32>,
+    /// Likewise, the checksum of the first batch with entries in `prev_term`.
     pub term_crc: Option<u32>,
     /// The leader's commit index.
     pub commit: LogIndex,

@@ -52,19 +52,21 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
     })
 }
 
-/// Returns the commands of a write that can change a hash or a JSON document in database 0.
-pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = Call<'a>> + use<'a> {
+/// Returns the commands of a write that can change, move or remove a hash or a JSON document in
+/// database 0, and whether each can store one.
+pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = (Call<'a>, bool)> + use<'a> {
     let (one, all) = match *op {
         Op::Call(call) => (Some(call), None),
         Op::Transaction(all) => (None, Some(all.calls(true))),
         _ => (None, None),
     };
-    one.into_iter().chain(all.into_iter().flatten()).filter(|call| {
-        call.database() == 0
-            && CommandNumber::of_call(*call).row().is_some_and(|row| {
-                row.has(Flag::Write) && matches!(row.about.group, "hash" | "json")
-                    || matches!(row.name, "restore" | "del" | "unlink")
-            })
+    one.into_iter().chain(all.into_iter().flatten()).filter_map(|call| {
+        let row = CommandNumber::of_call(call).row().filter(|row| row.has(Flag::Write))?;
+        let has_fields = matches!(row.about.group, "hash" | "json") || row.name == "restore";
+        let is_for_any_type =
+            row.about.group == "generic" || matches!(row.name, "set" | "flushdb" | "flushall");
+        (call.database() == 0 && (has_fields || is_for_any_type))
+            .then_some((call, has_fields && row.grows_data()))
     })
 }
 

@@ -176,7 +176,7 @@ fn is_fork(raft: &Raft, append: &Append) -> bool {
         _ => crc.zip(log.crc_at(index)).is_some_and(|(theirs, own)| theirs != own),
     };
     let mut headers = append.batches.iter().map(Batch::header);
-    let prev_crc = headers.clone().next().map(|first| first.prev_crc);
+    let prev_crc = append.prev_crc.or(headers.clone().next().map(|first| first.prev_crc));
     let term_crcs = append.term_crc.zip(log.terms().crc_of(append.prev_term));
     term_crcs.is_some_and(|(theirs, own)| theirs != own)
         || contradicts(append.prev, append.prev_term, prev_crc)
@@ -213,12 +213,17 @@ mod tests {
 
     #[test]
     fn a_fork_beyond_the_commit_index_is_detected_before_a_commit() {
+        [false, true].into_iter().for_each(detects_forks_beyond_the_commit_index);
+    }
+
+    fn detects_forks_beyond_the_commit_index(is_compacted: bool) {
         let now = Now { monotonic: Instant::default(), wall_ms: 1 };
         let start = *new().raft().log().end();
         let (paid, own) = batch_after(start, 2, &[b"paid"]);
-        let append = |term, prev: LogEnd, term_crc, commit, batches| {
+        let append = |term, prev: LogEnd, crc, commit, batches| {
+            let (prev_crc, term_crc) = if is_compacted { (None, crc) } else { (crc, None) };
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
-            Message::Append(Append { term, prev, prev_term, term_crc, commit, batches })
+            Message::Append(Append { term, prev, prev_term, prev_crc, term_crc, commit, batches })
         };
         let (open, other) = batch_after(start, 2, &[b"open"]);
         let (longer, longer_end) = batch_after(start, 2, &[b"paid", b"returned"]);
@@ -254,7 +259,15 @@ mod tests {
         let append = |term, prev: LogEnd, batches| {
             let (term, prev, prev_term) = (Term(term), prev.index, prev.term);
             let commit = committed.index;
-            Message::Append(Append { term, prev, prev_term, term_crc: None, commit, batches })
+            Message::Append(Append {
+                term,
+                prev,
+                prev_term,
+                prev_crc: None,
+                term_crc: None,
+                commit,
+                batches,
+            })
         };
         let (_, other) = batch_after(start, 2, &[b"open"]);
         // Where the next leader continues, its batch's term and values, and whether that is a fork.

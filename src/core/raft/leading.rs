@@ -446,7 +446,9 @@ impl Local {
         let (term, commit) = (self.election.term(), self.commit_for(to));
         let prev_term = self.log.terms().term_at(prev).unwrap_or(Term(0));
         let has_crc = batches.is_empty() && self.accepts_checksums(to);
+        let prev_crc = has_crc.then(|| self.log.crc_at(prev)).flatten();
         let term_crc = self.log.terms().crc_of(prev_term).filter(|_| has_crc);
-        self.send(to, Message::Append(Append { term, prev, prev_term, term_crc, commit, batches }));
+        let append = Append { term, prev, prev_term, prev_crc, term_crc, commit, batches };
+        self.send(to, Message::Append(append));
     }
 }

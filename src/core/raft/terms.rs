@@ -6,8 +6,8 @@ use kvorum_protocol::{BatchHeader, LogIndex, Term};
 
 /// The checksum of each term's first batch with entries, where it is known.
 ///
-/// A voter that has gone back to an old copy can lead a term again. The checksum tells the two
-/// apart, also after compaction. A [gap](kvorum_protocol::Batch::is_gap) would be equal in both.
+/// A voter that has gone back to an old copy can lead a term again. The checksum distinguishes the
+/// two leaderships, also after compaction. A [gap](kvorum_protocol::Batch::is_gap) would not.
 pub type TermCrcs = BTreeMap<Term, u32>;
 
 /// The terms of all entries from index 1. Terms never decrease along a log, so only the first index

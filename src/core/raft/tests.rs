@@ -497,8 +497,11 @@ fn a_restarted_follower_relies_on_its_entries_only_after_the_leader_has_probed_t
     cluster.member(leader).set_version_of(id, kvorum_protocol::cluster_version::NEWEST);
     cluster.member(leader).member_connected(&now, id);
     cluster.member(leader).replicate(true);
-    let crc = Some(cluster.member(id).log().batch_with(LogIndex(1)).unwrap().header().crc);
-    let is_probe = |it: &(_, Message)| matches!(&it.1, Message::Append(it) if it.term_crc == crc);
+    let first = cluster.member(id).log().batch_with(LogIndex(1)).unwrap().header().crc;
+    let has_crcs = |it: &kvorum_protocol::peer::Append| {
+        (it.prev_crc, it.term_crc) == (Some(end.crc), Some(first))
+    };
+    let is_probe = |it: &(_, Message)| matches!(&it.1, Message::Append(it) if has_crcs(it));
     assert!(cluster.member(leader).ready().messages.iter().any(is_probe));
     cluster.run();
     cluster.assert_converged(leader);

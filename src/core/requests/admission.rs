@@ -7,6 +7,7 @@ use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
 use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::import::is_following;
+use kvorum_state::store::Size;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
@@ -315,7 +316,7 @@ impl AdmissionState {
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            freed_bytes: (store.flushed_bytes(), store.stray_bytes()),
+            freed_bytes: (store.databases.flushed.size(Size::Data), store.stray_bytes()),
             first_forwarded,
             has_full_queue,
         }

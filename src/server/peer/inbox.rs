@@ -117,6 +117,7 @@ mod tests {
                 term: Term(1),
                 prev: LogIndex(5),
                 prev_term: Term(1),
+                prev_crc: None,
                 term_crc: None,
                 commit: LogIndex(5),
                 batches: vec![batch],

@@ -16,7 +16,7 @@ use kvorum_protocol::{Op, SessionSequence};
 use super::{Entry, Parts, remove};
 use crate::database_limits::database_end;
 use crate::keyspace::KeyspaceReader;
-use crate::store::{Fullness, Item, Size};
+use crate::store::{Fullness, Item, Size, Store};
 
 /// Eviction here passes over all keys, so it frees this fraction of the limit at once.
 const EVICTED_PART: u64 = 8;
@@ -119,7 +119,17 @@ fn has_reached_limit(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
     let rules = parts.metadata.rules();
     let floor = entry.memory_limit.floor().filter(|_| rules.checks_floor_on_apply);
     floor.is_some_and(|floor| has_reached_floor(parts, entry, floor, limit))
-        || rules.checks_memory_on_apply && parts.store.databases.data_bytes() >= limit
+        || rules.checks_memory_on_apply && has_reached(parts.store, Size::Data, limit)
+}
+
+/// Whether the data has reached a limit. Flushed keys do not count, so they must make way for it.
+#[inline(always)]
+fn has_reached(store: &mut Store, size: Size, limit: u64) -> bool {
+    let bytes = store.databases.size(size);
+    bytes + store.databases.flushed.size(size) >= limit && {
+        store.sweep_below(size, limit);
+        bytes >= limit
+    }
 }
 
 #[inline(never)]
@@ -130,7 +140,7 @@ fn has_reached_floor(parts: &mut Parts<'_>, entry: &Entry<'_>, floor: u64, limit
     let allowance = 3 * floor_reserve(floor) + 2 * entry.command.encoded_len() as u64;
     fullness.floor_end = Some(floor.saturating_add(allowance));
     fullness.data_end = limit.max(databases.data_bytes()) + limit / 16 + allowance;
-    databases.size(Size::Floor) >= floor
+    has_reached(parts.store, Size::Floor, floor)
 }
 
 #[cold]

@@ -172,17 +172,24 @@ pub struct Databases {
     /// The data bytes of the other ones, because each command compares the sum with a limit.
     other_bytes: u64,
     /// The flushed items that await the sweep.
-    pub(super) flushed: Flushed,
+    pub flushed: Flushed,
 }
 
-/// The [`Size::Data`] and the [`Size::Floor`] of flushed items.
+/// The size of flushed items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Flushed {
-    pub(super) data_bytes: u64,
-    pub(super) floor_bytes: u64,
+pub struct Flushed {
+    data_bytes: u64,
+    floor_bytes: u64,
 }
 
 impl Flushed {
+    /// Returns one of their sizes. For [`Size::Memory`], it is a lower bound.
+    #[inline]
+    #[must_use]
+    pub fn size(self, size: Size) -> u64 {
+        if size == Size::Floor { self.floor_bytes } else { self.data_bytes }
+    }
+
     #[cold]
     pub(super) fn subtract(&mut self, item: &Item) {
         self.data_bytes -= Size::Data.of(item);

@@ -6,7 +6,7 @@ use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
 use super::item::document::{self, Assembled};
 use super::table::{Former, empty_buckets};
-use super::{BUCKETS, Bucket, Store};
+use super::{BUCKETS, Bucket, Size, Store};
 
 /// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
@@ -83,11 +83,18 @@ impl Store {
         self.maintenance.is_sweeping()
     }
 
-    /// Returns a lower bound of the memory that flushed items still take.
-    #[must_use]
-    pub fn flushed_bytes(&self) -> u64 {
-        let flushed = self.databases.flushed;
-        if self.tier.is_some() { flushed.floor_bytes } else { flushed.data_bytes }
+    /// Sweeps until the data and the flushed items together are below a limit, because a pipeline
+    /// can flush and refill the store faster than the maintenance frees it. A small rest is not
+    /// worth a pass over the table.
+    #[cold]
+    pub(crate) fn sweep_below(&mut self, size: Size, limit: u64) {
+        while self.databases.size(size) + self.databases.flushed.size(size) >= limit
+            && self.databases.flushed.size(size) > limit / 16
+            && self.table.is_settled()
+            && let Some(bucket) = self.maintenance.sweeping
+        {
+            self.sweep(bucket);
+        }
     }
 
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
@@ -132,8 +139,6 @@ impl Store {
             } else if let Some(bucket) = self.maintenance.sweeping {
                 items += 1 + self.table.buckets[bucket].len();
                 self.sweep(bucket);
-                let has_flushed = self.databases.flushed.data_bytes > 0;
-                self.maintenance.sweeping = bucket_after(bucket).filter(|_| has_flushed);
             } else {
                 items += 1 + self.defragment();
             }
@@ -186,7 +191,14 @@ impl Store {
         work
     }
 
+    /// Sweeps a bucket, and advances the pass.
     fn sweep(&mut self, bucket: usize) {
+        self.remove_flushed(bucket);
+        let has_flushed = self.databases.flushed.size(Size::Data) > 0;
+        self.maintenance.sweeping = bucket_after(bucket).filter(|_| has_flushed);
+    }
+
+    fn remove_flushed(&mut self, bucket: usize) {
         self.table.buckets[bucket].iter().for_each(Item::prefetch_key);
         if !self.table.buckets[bucket].iter().any(|item| self.databases.is_flushed(item)) {
             return;

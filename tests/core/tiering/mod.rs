@@ -207,6 +207,33 @@ fn a_snapshot_writes_a_value_back_without_reallocating_it() {
 }
 
 #[test]
+fn the_sweep_gives_a_snapshot_no_more_cold_keys_than_its_disk_takes() {
+    const MANY: u32 = 120_000;
+    let mut node = Node::empty();
+    for key in 0..MANY {
+        node.replica.apply(Op::Set { key: format!("{key:0100}").as_bytes(), value: &[7; 600] });
+        if key % 1000 == 0 {
+            node.settle();
+        }
+    }
+    let store = &mut node.replica.state.store;
+    store.begin_walk(store.applied());
+    node.replica.call("FLUSHALL");
+    node.settle();
+    let store = &mut node.replica.state.store;
+    assert!(store.is_flushing() && store.stray_bytes() < 2 * STEP_BYTES, "{}", store.stray_bytes());
+    let mut saved = 0;
+    while store.is_flushing() {
+        let before = saved;
+        saved += store.take_strays().map_or(0, |(keys, _)| keys);
+        saved += ColdItems::take(store).map_or(0, |items| items.keys());
+        assert!(saved > before || store.needs_maintenance(), "the sweep needs only the disk");
+        store.do_maintenance();
+    }
+    assert!(saved > MANY / 2, "{saved}");
+}
+
+#[test]
 fn a_stalled_read_delays_only_its_client() {
     let mut node = Node::loaded();
     let [stalled, other] = node.absent();

@@ -112,11 +112,15 @@ pub fn encode_durable(term: Term, last: LogIndex, out: &mut Vec<u8>) {
     put(out, kind::DURABLE, 0, &[term.0, last.0], 0);
 }
 
+/// A probe's field for a checksum that the leader does not know.
+const NO_CRC: u64 = u64::MAX;
+
 fn encode_append<'a>(append: &'a Append, out: &mut Vec<u8>) -> &'a [Batch] {
-    let Append { term, prev, prev_term, term_crc, commit, batches } = append;
-    if let Some(crc) = *term_crc {
+    let Append { term, prev, prev_term, prev_crc, term_crc, commit, batches } = append;
+    if prev_crc.or(*term_crc).is_some() {
         assert!(batches.is_empty(), "a probe has no batches");
-        put(out, kind::PROBE, 0, &[term.0, prev.0, prev_term.0, commit.0, crc.into()], 0);
+        let [prev_crc, term_crc] = [prev_crc, term_crc].map(|it| it.map_or(NO_CRC, u64::from));
+        put(out, kind::PROBE, 0, &[term.0, prev.0, prev_term.0, commit.0, prev_crc, term_crc], 0);
         return &[];
     }
     let trailing_bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
@@ -191,10 +195,14 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::APPEND => Message::Append(decode_append(bytes)?),
         kind::PROBE => {
-            let [_, _, _, _, crc] = fields(body)?;
-            let crc = u32::try_from(crc).map_err(|_| DecodeError::Invalid("checksum"))?;
+            let [_, _, _, _, prev_crc, term_crc] = fields(body)?;
+            let crc = |field| (field != NO_CRC).then(|| u32::try_from(field)).transpose();
+            let (prev_crc, term_crc) = match (crc(prev_crc), crc(term_crc)) {
+                (Ok(prev), Ok(term)) if prev.or(term).is_some() => (prev, term),
+                _ => return Err(DecodeError::Invalid("checksum")),
+            };
             let append = decode_append(&bytes.slice(..APPEND_HEAD_BYTES))?;
-            Message::Append(Append { term_crc: Some(crc), ..append })
+            Message::Append(Append { prev_crc, term_crc, ..append })
         }
         kind::APPEND_REJECT => {
             let [own, prev, hint, hint_term] = fields(body)?;
@@ -295,6 +303,7 @@ fn decode_append(frame: &Bytes) -> Result<Append, DecodeError> {
         term: leader_term(leader)?,
         prev,
         prev_term,
+        prev_crc: None,
         term_crc: None,
         commit: index(commit)?,
         batches: Vec::new(),

@@ -59,7 +59,7 @@ impl Evictor {
             return None;
         }
         let (gauges, pending) = (replicated.gauges(), replicated.gauges().pending_bytes());
-        let mut lasting = gauges.checked().map(|it| gauges.lasting(it));
+        let mut lasting = gauges.checked().map(|it| gauges.without_reclaimable(it));
         lasting.find(|it| it.projected(pending) > it.max && !it.has_no_space())
     }
 
@@ -248,5 +248,5 @@ fn overfull_databases(replicated: &ReplicatedState) -> impl Iterator<Item = (u8,
 
 fn is_over_limit(replicated: &ReplicatedState) -> bool {
     let gauges = replicated.gauges();
-    gauges.checked().any(|it| gauges.lasting(it).used > it.max)
+    gauges.checked().any(|it| gauges.without_reclaimable(it).used > it.max)
 }

@@ -141,7 +141,7 @@ fn check_at_limit(
     let (pending, bytes) = (replicated.gauges().pending_bytes(), || command.encoded_len() as u64);
     if need > MemoryNeed::Reserve {
         // The write may follow the reply to a deletion, whose memory is not free yet.
-        let lasting = replicated.gauges().lasting(gauge);
+        let lasting = replicated.gauges().without_reclaimable(gauge);
         let may_fit =
             replicated.state.store.is_flushing() || lasting.fits(can_evict, pending, bytes);
         Delay::Freeing.wait_if(lasting != gauge && may_fit)?;
@@ -230,7 +230,9 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    for (gauge, evicts) in gauges.checked().map(|it| gauges.with_build(gauges.lasting(it))) {
+    for (gauge, evicts) in
+        gauges.checked().map(|it| gauges.with_build(gauges.without_reclaimable(it)))
+    {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.

@@ -211,11 +211,13 @@ impl Gauges<'_> {
     /// Returns a gauge without the memory that is about to be freed: that of flushed keys, and of
     /// the former values that a running snapshot has yet to write.
     #[inline]
-    pub(crate) fn lasting(self, gauge: Gauge) -> Gauge {
+    pub(crate) fn without_reclaimable(self, gauge: Gauge) -> Gauge {
         let store = &self.0.state.store;
+        let flushed = store.databases.flushed;
         let freed = match gauge.resource {
-            Resource::Memory => store.flushed_bytes() + store.stray_bytes() as u64,
-            Resource::Floor => store.flushed_bytes(),
+            Resource::Memory => flushed.size(Size::Data) + store.stray_bytes() as u64,
+            Resource::Floor if Tier::is_enabled(store) => flushed.size(Size::Floor),
+            Resource::Floor => flushed.size(Size::Data),
             Resource::Disk => 0,
         };
         Gauge { used: gauge.used.saturating_sub(freed), ..gauge }

@@ -157,6 +157,12 @@ impl ColdQueue {
         self.waiting_bytes + self.held_bytes
     }
 
+    /// Returns the memory of the items that wait only for the disk, and not for the walk.
+    #[inline]
+    pub fn excess_bytes(&self) -> usize {
+        self.waiting_bytes.saturating_sub(WAITING_BYTES_MAX)
+    }
+
     /// Queues a piece of a collection after its earlier ones. Returns its length.
     pub fn push_piece(&mut self, piece: &EncodedItem<'_>, page: Option<Page>) -> usize {
         let record = page.map(|it| (PageRecord::of(&it).extent(), Facts::Page(it.contents)));

@@ -68,6 +68,8 @@ pub(super) struct Walk {
     stray_bytes: usize,
     /// The large collections that are still to be written.
     large: VecDeque<PendingLarge>,
+    /// How many of them must be written until the last one that the sweep has added is freed.
+    swept_large: usize,
     cold: ColdQueue,
     has_tiering: bool,
     /// See [`ColdItems::write_back`].
@@ -101,6 +103,7 @@ impl Store {
             strays,
             stray_bytes: 0,
             large,
+            swept_large: 0,
             cold: ColdQueue::default(),
             has_tiering: self.tier.is_some(),
             writes_back: false,
@@ -227,6 +230,7 @@ impl Walk {
             // The walk may hold the last reference.
             discarded.add(pending.item.large());
             self.large.pop_front();
+            self.swept_large = self.swept_large.saturating_sub(1);
             self.cold.end_collection();
             return (0, 0);
         }
@@ -305,15 +309,20 @@ impl Walk {
     /// Whether enough waits to be written that the sweep must not add more.
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
-        self.stray_bytes >= SWEPT_STRAY_BYTES_MAX || !self.large.is_empty()
+        self.stray_bytes + self.cold.excess_bytes() >= SWEPT_STRAY_BYTES_MAX || self.swept_large > 0
     }
 
     /// Prepares for the sweep of bucket `number`, which removes its flushed items.
     pub(super) fn before_sweep(&mut self, number: usize, bucket: &Bucket, databases: &Databases) {
-        if number <= self.bucket {
-            return self.leave(number, bucket);
+        let large = self.large.len();
+        self.leave(number, bucket);
+        if number >= self.bucket {
+            let flushed = bucket.iter().filter(|it| databases.is_flushed(it));
+            flushed.for_each(|it| self.keep(number, it));
         }
-        bucket.iter().filter(|it| databases.is_flushed(it)).for_each(|it| self.keep(number, it));
+        if self.large.len() > large {
+            self.swept_large = self.large.len();
+        }
     }
 
     fn next_bucket(&mut self) {
