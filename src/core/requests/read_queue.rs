@@ -1,12 +1,12 @@
 //! Reads that wait until the state has reached an index.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
-use kvorum_state::store::{HashSecret, KeyHash};
+use kvorum_state::store::{HashSecret, KeyHash, Table};
 
 use crate::output::{Replies, ReplyTo};
 use crate::raft::Condition;
@@ -83,7 +83,14 @@ impl OwnedRead {
         self.keys.len()
     }
 
+    /// Returns the database of its first key.
+    #[inline]
+    fn database(&self) -> u8 {
+        if let ReadKind::Call = self.kind { Call::written(&self.keys).database() } else { 0 }
+    }
+
     /// Returns the borrowed form of the read.
+    #[inline]
     pub fn borrow(&self) -> Read<'_> {
         let list =
             || KeyList::decode_for_read(&self.keys).expect("it was a list when it was stored");
@@ -139,16 +146,24 @@ impl TimeoutScan {
     }
 }
 
+/// The number of reads whose keys are prefetched together.
+const PREFETCHED_READS: usize = 16;
+
+/// The capacity that a short queue retains.
+const KEPT_READS: usize = 4096;
+
 /// Reads that wait for an index.
 #[derive(Debug, Default)]
 pub struct PendingReads {
-    /// By the index each waits for. The latest sorts first, because a B-tree node is searched from
-    /// its start. Invariant: no queue is empty.
-    reads: BTreeMap<Reverse<LogIndex>, VecDeque<PendingRead>>,
+    /// The reads that have arrived in the order of their indexes, as those of pipelines do.
+    ordered: VecDeque<(LogIndex, PendingRead)>,
+    /// How many of the first of them have been prefetched.
+    prefetched: usize,
+    /// The other reads, by index and by arrival.
+    others: BTreeMap<(LogIndex, u64), PendingRead>,
+    arrivals: u64,
     /// The secret of their hashes.
     secret: Option<HashSecret>,
-    /// How many reads all queues hold.
-    len: usize,
     /// Bytes of the keys that they ask for.
     key_bytes: usize,
     scan: TimeoutScan,
@@ -156,67 +171,115 @@ pub struct PendingReads {
 
 impl PendingReads {
     /// Queues a read until `index` is applied.
+    #[inline(always)]
     pub fn push(&mut self, index: LogIndex, read: PendingRead) {
         self.scan.note(read.deadline);
         self.key_bytes += read.read.key_bytes();
-        self.reads.entry(Reverse(index)).or_default().push_back(read);
-        self.len += 1;
+        match self.ordered.back().is_none_or(|(last, _)| *last <= index) {
+            true => self.ordered.push_back((index, read)),
+            false => self.push_other(index, read),
+        }
+    }
+
+    #[cold]
+    fn push_other(&mut self, index: LogIndex, read: PendingRead) {
+        self.arrivals += 1;
+        self.others.insert((index, self.arrivals), read);
     }
 
     /// Drops the hashes of the reads if the table has another secret now. Call this before a read
     /// with a hash is added or taken.
-    #[inline]
+    #[inline(always)]
     pub fn use_secret(&mut self, secret: HashSecret) {
-        if self.secret.replace(secret) != Some(secret) {
-            self.reads.values_mut().flatten().for_each(|read| read.hash = None);
+        if self.secret != Some(secret) {
+            self.change_secret(secret);
         }
+    }
+
+    #[cold]
+    fn change_secret(&mut self, secret: HashSecret) {
+        self.secret = Some(secret);
+        let ordered = self.ordered.iter_mut().map(|(_, read)| read);
+        ordered.chain(self.others.values_mut()).for_each(|read| read.hash = None);
+    }
+
+    /// Returns the positions in `ordered` of the reads that wait for `index`.
+    fn range_of(&self, index: LogIndex) -> Range<usize> {
+        let start = self.ordered.partition_point(|(own, _)| *own < index);
+        start..self.ordered.partition_point(|(own, _)| *own <= index)
     }
 
     /// Lets the reads with this condition wait only for `committed`, and not for the rest of its
     /// announced entries.
     pub fn skip_announced(&mut self, condition: Condition, committed: LogIndex) {
-        let Some(reads) = self.reads.remove(&Reverse(condition.announced)) else { return };
-        for read in reads {
+        let index = condition.announced;
+        let ordered = self.ordered.drain(self.range_of(index)).map(|(_, read)| read);
+        let others = self.others.extract_if((index, 0)..=(index, u64::MAX), |_, _| true);
+        for read in Vec::from_iter(ordered.chain(others.map(|(_, read)| read))) {
             let is_skipped = read.condition == Some(condition);
-            let index = if is_skipped { read.after.max(committed) } else { condition.announced };
-            self.reads.entry(Reverse(index)).or_default().push_back(read);
+            self.push_other(if is_skipped { read.after.max(committed) } else { index }, read);
         }
     }
 
     /// Whether the last reads that need the entry `index` include that of `to`.
     pub fn awaits_exactly(&self, to: ReplyTo, index: LogIndex) -> bool {
-        let reads =
-            self.reads.get(&Reverse(index)).into_iter().flat_map(|reads| reads.iter().rev());
-        let mut own = reads.take_while(|it| it.to.connection == to.connection);
+        let ordered = self.ordered.range(self.range_of(index)).map(|(_, read)| read);
+        let others = self.others.range((index, 0)..=(index, u64::MAX)).map(|(_, read)| read);
+        let mut own =
+            ordered.chain(others).rev().take_while(|it| it.to.connection == to.connection);
         own.any(|it| it.to.tag == to.tag && it.after == index)
     }
 
     /// The lowest index that a read waits for.
-    #[inline]
+    #[inline(always)]
     pub fn first_index(&self) -> Option<LogIndex> {
-        if self.reads.is_empty() {
-            return None;
+        let first = self.ordered.front().map(|(index, _)| *index);
+        if self.others.is_empty() {
+            first
+        } else {
+            first.into_iter().chain(self.first_other()).min()
         }
-        self.reads.last_key_value().map(|(index, _)| index.0)
+    }
+
+    fn first_other(&self) -> Option<LogIndex> {
+        self.others.first_key_value().map(|((index, _), _)| *index)
     }
 
     /// Takes the next read that waits for an index up to `applied`.
-    #[inline]
-    pub fn take(&mut self, applied: LogIndex) -> Option<PendingRead> {
-        let mut first = self.reads.last_entry().filter(|first| first.key().0 <= applied)?;
-        let read = first.get_mut().pop_front().expect("no queue is empty");
-        if first.get().is_empty() {
-            first.remove();
-        }
-        self.len -= 1;
+    #[inline(always)]
+    pub fn take(&mut self, applied: LogIndex, table: &Table) -> Option<PendingRead> {
+        let first = self.first_index().filter(|first| *first <= applied)?;
+        let read = match self.ordered.front().is_some_and(|(index, _)| *index == first) {
+            true => {
+                self.prefetched =
+                    self.prefetched.checked_sub(1).unwrap_or_else(|| self.prefetch(table));
+                self.ordered.pop_front()?.1
+            }
+            false => self.others.pop_first()?.1,
+        };
         self.key_bytes -= read.read.key_bytes();
         Some(read)
+    }
+
+    /// Prefetches the keys of the first reads, which have left the CPU cache since their arrival.
+    /// Returns how many follow the first.
+    #[inline(never)]
+    fn prefetch(&mut self, table: &Table) -> usize {
+        let first = self.ordered.iter().take(PREFETCHED_READS);
+        // The hash is only a hint, so it may ignore `SWAPDB`.
+        table.prefetch_all(
+            first.filter_map(|(_, it)| Some(it.hash?.in_database(it.read.database()))),
+        );
+        if self.ordered.len() < self.ordered.capacity() / 4 {
+            self.ordered.shrink_to(KEPT_READS.max(2 * self.ordered.len()));
+        }
+        self.ordered.len().min(PREFETCHED_READS) - 1
     }
 
     /// Returns the number of pending reads.
     #[inline]
     pub fn len(&self) -> usize {
-        self.len
+        self.ordered.len() + self.others.len()
     }
 
     /// Bytes of the keys that all waiting reads ask for.
@@ -267,21 +330,12 @@ impl PendingReads {
 
     /// Drops the reads that `keep` rejects.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&PendingRead) -> bool) {
-        let (mut len, mut key_bytes) = (0, 0);
         // The callers need the reads in the order of their indexes.
-        for queue in self.reads.values_mut().rev() {
-            queue.retain(|read| {
-                let is_kept = keep(read);
-                if is_kept {
-                    len += 1;
-                    key_bytes += read.read.key_bytes();
-                }
-                is_kept
-            });
-        }
-        self.reads.retain(|_, queue| !queue.is_empty());
-        self.len = len;
-        self.key_bytes = key_bytes;
+        let others = std::mem::take(&mut self.others).into_iter();
+        self.ordered.extend(others.map(|((index, _), read)| (index, read)));
+        self.ordered.make_contiguous().sort_by_key(|(index, _)| *index);
+        self.ordered.retain(|(_, read)| keep(read));
+        self.key_bytes = self.ordered.iter().map(|(_, read)| read.read.key_bytes()).sum();
     }
 }
 
@@ -310,7 +364,7 @@ mod tests {
             reads.push(after, read);
         }
         let take = |reads: &mut PendingReads| {
-            reads.take(LogIndex(8)).map(|read| (read.to.tag, read.hash.is_some()))
+            reads.take(LogIndex(8), &store.table).map(|read| (read.to.tag, read.hash.is_some()))
         };
         reads.use_secret(store.table.secret());
         assert_eq!(take(&mut reads), Some((1, true)));

@@ -497,7 +497,8 @@ impl Requests {
         }
         self.reads.use_secret(replicated.state.store.table.secret());
         while replicated.steps() < steps_end
-            && let Some(waiting) = self.reads.take(replicated.raft.log().applied())
+            && let Some(waiting) =
+                self.reads.take(replicated.raft.log().applied(), &replicated.state.store.table)
         {
             let Some(waiting) = self.postpone_if_expired(replicated, waiting) else { continue };
             let read = waiting.read.borrow();
