@@ -82,9 +82,11 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
             flags.json.print(table(&line).trim_end(), &members.collect())
         }
         MemberCommand::Add(flags) => add(flags),
-        MemberCommand::Remove(flags) => {
-            change(flags, &Change::Remove(NodeId(flags.id)), "was removed and will shut down")
-        }
+        MemberCommand::Remove(flags) => change(
+            flags,
+            &Change::Remove(NodeId(flags.id)),
+            "was removed, and exits if it is running",
+        ),
         MemberCommand::Promote(flags) => {
             check_promotion(&flags.client.client_of_group()?, NodeId(flags.id))?;
             change(flags, &Change::Promote(NodeId(flags.id)), "is a voter now")

@@ -125,7 +125,7 @@ delays! {
         "CLIENT PAUSE is in effect",
         "wait for its end, or send CLIENT UNPAUSE to any node";
     Freeing, "freeing", All,
-        "the memory is full until flushed keys are freed, or a snapshot has saved old values",
+        "the memory is full until deleted keys are freed, or a snapshot has saved old values",
         "try again, raise the limit that `kvorum status` shows, or use a faster disk for --data";
 }
 

@@ -466,6 +466,8 @@ impl Changes<'_> {
                 reply => reply == Some(client::Value::Integer(1)),
             };
             self.lookups[group].missing_bytes += if exists { 0 } else { key.memory_bytes };
+            let named = self.kept_names.len();
+            let mut is_equal = false;
             match key.payload.and_then(|payload| Some((payload, replies.next()?))) {
                 Some((_, client::Value::Error(error))) => {
                     writeln!(self.listing, "{what}: not compared: {error}")?
@@ -473,9 +475,12 @@ impl Changes<'_> {
                 Some((payload, client::Value::Bytes(found))) if found != payload => {
                     writeln!(self.listing, "{what}: differs")?
                 }
-                _ => {}
+                compared => is_equal = compared.is_some(),
             }
             let is_kept = self.list(what, exists)?;
+            if is_equal {
+                self.kept_names.truncate(named);
+            }
             self.counts.keys += 1;
             self.counts.kept_keys += u64::from(is_kept);
         }

@@ -93,8 +93,8 @@ impl Stopped {
         }
         if !was_alone {
             notes.push(
-                "missing: acknowledged writes that only other nodes have; if several directories \
-                 remain, restore the one with the highest term and index"
+                "missing: any acknowledged writes that only other nodes have; if several \
+                 directories remain, restore the one with the highest term and index"
                     .to_owned(),
             );
         }

@@ -236,7 +236,7 @@ impl std::fmt::Display for Disagreement {
                 f,
                 "leader {leader} lacks writes that this node has, because a voter has lost data \
                  (an old copy, or a disk that has lost synced writes); first copy this \
-                 directory, from which kvorum restore can read those writes"
+                 directory, from which kvorum recover can copy those writes"
             ),
             Disagreement::Split { index, own, other } => write!(
                 f,

@@ -8,6 +8,7 @@ use kvorum_protocol::{Command, LogIndex, Lsn, Quorum, Request, SessionSequence};
 use kvorum_state::document_limit::OVERSIZED_WRITE_BYTES_MIN;
 use kvorum_state::import::is_following;
 use kvorum_state::store::Size;
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::Pressure;
 
 use crate::delays::Delay;
@@ -294,8 +295,8 @@ pub struct AdmissionState {
     applied: LogIndex,
     durable: Lsn,
     log_capacity: (u64, bool),
-    /// The memory of flushed keys and of a snapshot's former values.
-    freed_bytes: (u64, usize),
+    /// The memory of flushed keys, of a snapshot's former values, and of deleted documents.
+    reclaimable_bytes: [u64; 3],
     /// The oldest forwarded write. Its refusal changes nothing else.
     first_forwarded: u64,
     /// Whether the pending reads or the forwarded requests are at their limit.
@@ -316,7 +317,11 @@ impl AdmissionState {
             applied: log.applied(),
             durable: log.durable_lsn(),
             log_capacity: (log.capacity().bytes(), log.capacity().is_last()),
-            freed_bytes: (store.databases.flushed.size(Size::Data), store.stray_bytes()),
+            reclaimable_bytes: [
+                store.databases.flushed.size(Size::Data),
+                store.stray_bytes() as u64,
+                Indexing::of(store).deleted_bytes(),
+            ],
             first_forwarded,
             has_full_queue,
         }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use kvorum_core::delays::Delay;
 use kvorum_core::search::{Caller, Progress, Search};
 use kvorum_core::state::store::search::Indexing;
-use kvorum_core::{NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
+use kvorum_core::{
+    Evict, NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome,
+};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{Command, Lsn, Op};
@@ -314,4 +316,24 @@ fn a_full_log_leaves_no_write_or_search_waiting_for_eviction() {
     cache.node.storage().set_log_capacity(cache.durable, 1 << 30, NextSegment::Ready);
     cache.settle();
     assert_eq!(cache.append(1, "SET small value"), 0);
+}
+
+#[test]
+fn writes_get_the_index_memory_of_deleted_documents() {
+    for evict in [Evict::None, Evict::Lru] {
+        let memory_max = Some(LIMIT as u64);
+        let mut cache = Cache::with(NodeConfig { memory_max, evict, ..lone_config() });
+        cache.write(0, CREATE);
+        cache.store_documents(0..260);
+        cache.settle();
+        assert!(cache.bytes() > LIMIT / 4 * 3 && cache.keys(0) == 260, "{}", cache.bytes());
+        cache.append(0, "EVAL return(redis.call('DEL',unpack(redis.call('KEYS','*')))) 0");
+        cache.run_until_idle();
+        assert_eq!(cache.keys(0), 0);
+        for key in 0..6 {
+            cache.append(0, &format!("SETRANGE new{key} 900000 x"));
+        }
+        cache.settle();
+        assert_eq!(cache.keys(0), 6, "{evict:?}");
+    }
 }

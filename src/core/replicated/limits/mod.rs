@@ -208,8 +208,8 @@ impl Gauges<'_> {
         Some(Gauge { resource, used, max })
     }
 
-    /// Returns a gauge without the memory that is about to be freed: that of flushed keys, and of
-    /// the former values that a running snapshot has yet to write.
+    /// Returns a gauge without the memory that is about to be freed: that of flushed keys, of
+    /// deleted documents in the search indexes, and of the values that a snapshot has yet to write.
     #[inline]
     pub(crate) fn without_reclaimable(self, gauge: Gauge) -> Gauge {
         let store = &self.0.state.store;
@@ -218,8 +218,9 @@ impl Gauges<'_> {
             Resource::Memory => flushed.size(Size::Data) + store.stray_bytes() as u64,
             Resource::Floor if Tier::is_enabled(store) => flushed.size(Size::Floor),
             Resource::Floor => flushed.size(Size::Data),
-            Resource::Disk => 0,
+            Resource::Disk => return gauge,
         };
+        let freed = freed + Indexing::of(store).deleted_bytes();
         Gauge { used: gauge.used.saturating_sub(freed), ..gauge }
     }
 

@@ -323,6 +323,12 @@ impl<'a> Indexing<'a> {
         self.0.map_or(0, |it| it.bytes as u64)
     }
 
+    /// Estimates the memory that the indexes have yet to free for deleted documents.
+    #[must_use]
+    pub fn deleted_bytes(self) -> u64 {
+        self.maintained().filter(|it| it.has_deletions()).map(Maintained::deleted_bytes).sum()
+    }
+
     /// Whether a search index has yet to read a write or a deletion.
     #[must_use]
     pub fn has_backlog(self) -> bool {

@@ -250,6 +250,12 @@ impl Maintained {
         !self.pending.deleted.is_empty()
     }
 
+    /// Estimates the memory that the deleted documents still take.
+    pub(super) fn deleted_bytes(&self) -> u64 {
+        let count = self.index.count();
+        self.index.bytes() as u64 / count.max(1) * count.min(self.pending.deleted.len() as u64)
+    }
+
     /// Whether written or deleted keys remain to be read.
     pub(super) fn has_backlog(&self) -> bool {
         !self.pending.written.is_empty() || self.has_deletions()
