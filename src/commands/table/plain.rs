@@ -72,7 +72,8 @@ impl PlainCommand {
 
     /// Returns the key of a call, if its command is plain and always has one key.
     #[inline]
-    pub(crate) fn only_key(call: Call<'_>, cluster_version: u16) -> Option<&[u8]> {
+    #[must_use]
+    pub fn only_key(call: Call<'_>, cluster_version: u16) -> Option<&[u8]> {
         let mut words = call.iter();
         let command = PlainCommand::named(words.next()?, call.len())?;
         words.next().filter(|_| command.has_one_key && command.row.exists_in(cluster_version))

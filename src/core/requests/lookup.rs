@@ -1,7 +1,8 @@
 //! Executes reads against the state.
 
 use kvorum_collections::Kind;
-use kvorum_commands::{Returned, run_long_read, run_read_transaction};
+use kvorum_commands::{PlainCommand, Returned, run_long_read, run_read_transaction};
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
@@ -64,15 +65,21 @@ fn bytes_of(item: &Item, part: Returned) -> usize {
     }
 }
 
-/// Estimates the size of the values that a call returns, by treating every argument as a key. This
-/// must not count as a use of the keys.
-fn bytes_of_keys(state: &State, call: Call<'_>, part: Returned) -> usize {
-    state.items(call.database(), call.iter().skip(1)).map(|item| bytes_of(item, part)).sum()
+/// Estimates the size of the values that a call returns. Unless its command has only one key, every
+/// argument is treated as a key. This must not count as a use of the keys.
+fn bytes_of_keys(state: &State, call: Call<'_>, hash: Option<KeyHash>, part: Returned) -> usize {
+    let Some(key) = PlainCommand::only_key(call, NEWEST) else {
+        let items = state.items(call.database(), call.iter().skip(1));
+        return items.map(|item| bytes_of(item, part)).sum();
+    };
+    let (store, db_index) = (&state.store, state.metadata.db_index(call.database()));
+    let hash = hash.unwrap_or_else(|| store.table.hash(key)).in_database(db_index);
+    store.item_hashed(hash, db_index, key).map_or(0, |item| bytes_of(item, part))
 }
 
 /// Returns the size of the stored values in the reply to a call of a write, if it has any.
 pub fn returned_bytes(state: &State, call: Call<'_>) -> Option<usize> {
-    Returned::by(call).map(|part| bytes_of_keys(state, call, part))
+    Returned::by(call).map(|part| bytes_of_keys(state, call, None, part))
 }
 
 /// Returns the size of the values that a read would return. `hash` is the hash of its first
@@ -86,10 +93,10 @@ pub fn value_bytes(state: &State, read: &Read<'_>, hash: Option<KeyHash>) -> usi
         Read::Get(key) => len(hash.map_or_else(|| hashed(key), |hash| (key, hash))),
         Read::GetMany(keys) => table.prefetched(keys.iter().map(hashed)).map(len).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        Read::Call(call) => bytes_of_keys(state, *call, Returned::Elements(1)),
+        Read::Call(call) => bytes_of_keys(state, *call, hash, Returned::Elements(1)),
         Read::Transaction(transaction) => {
             let part = |call| Returned::by(call).unwrap_or(Returned::Elements(1));
-            transaction.calls(true).map(|call| bytes_of_keys(state, call, part(call))).sum()
+            transaction.calls(true).map(|call| bytes_of_keys(state, call, None, part(call))).sum()
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use kvorum_commands::likely_element;
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
 use kvorum_state::store::{HashSecret, KeyHash, Table};
@@ -83,10 +84,10 @@ impl OwnedRead {
         self.keys.len()
     }
 
-    /// Returns the database of its first key.
+    /// Returns its command, unless it is one of the binary protocol's own.
     #[inline]
-    fn database(&self) -> u8 {
-        if let ReadKind::Call = self.kind { Call::written(&self.keys).database() } else { 0 }
+    fn call(&self) -> Option<Call<'_>> {
+        matches!(self.kind, ReadKind::Call).then(|| Call::written(&self.keys))
     }
 
     /// Returns the borrowed form of the read.
@@ -261,15 +262,18 @@ impl PendingReads {
         Some(read)
     }
 
-    /// Prefetches the keys of the first reads, which have left the CPU cache since their arrival.
-    /// Returns how many follow the first.
+    /// Prefetches the keys and elements of the first reads, which have left the CPU cache since
+    /// their arrival. Returns how many follow the first.
     #[inline(never)]
     fn prefetch(&mut self, table: &Table) -> usize {
-        let first = self.ordered.iter().take(PREFETCHED_READS);
-        // The hash is only a hint, so it may ignore `SWAPDB`.
-        table.prefetch_all(
-            first.filter_map(|(_, it)| Some(it.hash?.in_database(it.read.database()))),
-        );
+        let first = self.ordered.iter().take(PREFETCHED_READS).filter_map(|(_, it)| {
+            // The hash is only a hint, so it may ignore `SWAPDB`.
+            let call = it.read.call();
+            Some((it.hash?.in_database(call.map_or(0, |it| it.database())), call))
+        });
+        table.prefetch_all(first.clone().map(|(hash, _)| hash));
+        let calls = first.filter_map(|(hash, call)| Some((hash, call.filter(|it| it.len() > 2)?)));
+        table.prefetch_elements(calls.filter_map(|(hash, it)| Some((hash, likely_element(it)?))));
         if self.ordered.len() < self.ordered.capacity() / 4 {
             self.ordered.shrink_to(KEPT_READS.max(2 * self.ordered.len()));
         }
@@ -345,23 +349,25 @@ mod tests {
 
     use super::*;
 
+    fn read_of(tag: u32, after: LogIndex, store: &Store) -> PendingRead {
+        PendingRead {
+            to: ReplyTo::new(1, tag),
+            read: OwnedRead::new(&Read::Get(b"k")),
+            hash: Some(store.table.hash(b"k")),
+            condition: None,
+            after,
+            follows_announced: false,
+            deadline: Instant::NEVER,
+            arrival: after,
+        }
+    }
+
     #[test]
     fn reads_leave_in_index_order_and_without_the_hashes_of_another_secret() {
         let (mut reads, store) = (PendingReads::default(), Store::new(1));
         reads.use_secret(store.table.secret());
         for (tag, index) in (0..).zip([7, 5, 7, 9]) {
-            let (to, after, hash) = (ReplyTo::new(1, tag), LogIndex(index), store.table.hash(b"k"));
-            let read = PendingRead {
-                to,
-                read: OwnedRead::new(&Read::Get(b"k")),
-                hash: Some(hash),
-                condition: None,
-                after,
-                follows_announced: false,
-                deadline: Instant::NEVER,
-                arrival: after,
-            };
-            reads.push(after, read);
+            reads.push(LogIndex(index), read_of(tag, LogIndex(index), &store));
         }
         let take = |reads: &mut PendingReads| {
             reads.take(LogIndex(8), &store.table).map(|read| (read.to.tag, read.hash.is_some()))
@@ -373,5 +379,36 @@ mod tests {
         assert_eq!(reads.first_index(), Some(LogIndex(9)));
         reads.retain(|_| false);
         assert_eq!(reads.first_index(), None);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn each_read_leaves_once_and_as_soon_as_its_index_is_applied(
+            steps in proptest::collection::vec((0..8_u8, 0..6_u64), 0..200),
+        ) {
+            let (mut reads, store) = (PendingReads::default(), Store::new(1));
+            let (mut model, mut applied) = (BTreeMap::new(), LogIndex(0));
+            for (tag, (step, distance)) in (0..).zip(steps) {
+                match step {
+                    0 => {
+                        reads.retain(|read| u64::from(read.to.tag) % 6 != distance);
+                        model.retain(|tag, _| u64::from(*tag) % 6 != distance);
+                    }
+                    1 | 2 => {
+                        applied = applied.next();
+                        while let Some(read) = reads.take(applied, &store.table) {
+                            assert_eq!(model.remove(&read.to.tag), Some(applied));
+                        }
+                    }
+                    _ => {
+                        let index = LogIndex(applied.0 + 1 + distance);
+                        reads.push(index, read_of(tag, index, &store));
+                        model.insert(tag, index);
+                    }
+                }
+                assert_eq!(reads.first_index(), model.values().min().copied());
+                assert_eq!((reads.len(), reads.key_bytes()), (model.len(), model.len()));
+            }
+        }
     }
 }

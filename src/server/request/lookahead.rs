@@ -37,7 +37,7 @@ pub struct DecodedCommand {
     pub plain: Option<&'static PlainCommand>,
     /// The hash of its first argument as a key of database 0, if it is a plain read.
     pub hash: Option<KeyHash>,
-    /// The position of a field or member that it reads.
+    /// The position of a field or member that it reads, unless it will wait for a write.
     element: Option<usize>,
 }
 
@@ -98,7 +98,7 @@ impl Lookahead {
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
         let plain_bytes_max = limits.key_bytes_max.min(limits.value_bytes_max);
-        let (mut offset, mut has_elements) = (0, false);
+        let (mut offset, mut has_elements, mut has_write) = (0, false, false);
         for next in &mut self.commands {
             let rest = &input[offset..];
             let rest = &rest[..rest.len().min(COMMAND_BYTES_MAX)];
@@ -110,11 +110,12 @@ impl Lookahead {
             (next.hash, next.element) = match next.plain.filter(|it| it.reads()) {
                 Some(read) => {
                     let hash = store.table.announce(db_index, args.get(1));
-                    (Some(hash), read.element_position(args.len()))
+                    (Some(hash), (!has_write).then(|| read.element_position(args.len())).flatten())
                 }
                 None => (None, None),
             };
             next.length = consumed;
+            has_write |= next.plain.is_some_and(|it| !it.reads());
             has_elements |= next.element.is_some();
             offset += consumed;
             self.end += 1;
