@@ -65,7 +65,7 @@ impl Recovery {
             keys: self.state.store.len() as u64,
             metadata: self.state.metadata,
             tombstones: self.state.store.tombstones.clone().unwrap_or_default(),
-            term_crcs: self.log.terms.crcs_up_to(end.index),
+            term_crcs: SnapshotHead::stored_crcs(&self.state.metadata, &self.log.terms, end.index),
         };
         SalvagedState { head, state: self.state, decided, skipped: self.skipped }
     }

@@ -3,6 +3,8 @@
 //! A write with a long command runs on copies of its documents, so the cost follows the request.
 //! A document that grows in other ways, or is older than its index, is indexed beyond this limit.
 
+use std::collections::BTreeSet;
+
 use kvorum_commands::keyspace::KeyspaceMut as _;
 use kvorum_commands::{document_writes, run};
 use kvorum_protocol::command::Call;
@@ -95,7 +97,12 @@ impl DocumentLimit<'_> {
                 }
             }
         }
-        for (call, _) in document_writes(op) {
+        // Short commands on other keys could build any number of large documents.
+        let keys = BTreeSet::from_iter(self.long_calls(op).map(|call| call.likely_key()));
+        for (call, stores) in document_writes(op) {
+            if stores && !keys.contains(&call.likely_key()) {
+                continue;
+            }
             reply.clear();
             run(&mut writer, call, args, reply);
         }

@@ -502,7 +502,7 @@ impl Changes<'_> {
         if self.flags.dry_run && !is_kept {
             writeln!(self.listing, "{what}: {}", if exists { "overwrite" } else { "add" })?;
         }
-        if is_kept && self.kept_names.len() < KEPT_NAMES_MAX {
+        if is_kept && self.kept_names.len() <= KEPT_NAMES_MAX {
             self.kept_names.push(what.to_string());
         }
         Ok(is_kept)
@@ -512,7 +512,8 @@ impl Changes<'_> {
     fn finish(mut self) -> Result<(Counts, Vec<Lookups>), Error> {
         self.listing.flush()?;
         if !self.kept_names.is_empty() {
-            let more = if self.counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
+            let more = if self.kept_names.len() > KEPT_NAMES_MAX { " and more" } else { "" };
+            self.kept_names.truncate(KEPT_NAMES_MAX);
             warn(format_args!(
                 "these exist, so their old contents are not recovered: {}{more}; rename one \
                  first to keep both, or discard its new contents with --overwrite --key PATTERN",

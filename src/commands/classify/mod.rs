@@ -52,7 +52,7 @@ pub fn may_need_all_keys(request: &Request<'_>) -> bool {
     })
 }
 
-/// Returns the commands of a write that can change, move or remove a hash or a JSON document in
+/// Returns the commands of a write that can change, rename or remove a hash or a JSON document in
 /// database 0, and whether each can store one.
 pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = (Call<'a>, bool)> + use<'a> {
     let (one, all) = match *op {
@@ -63,9 +63,9 @@ pub fn document_writes<'a>(op: &Op<'a>) -> impl Iterator<Item = (Call<'a>, bool)
     one.into_iter().chain(all.into_iter().flatten()).filter_map(|call| {
         let row = CommandNumber::of_call(call).row().filter(|row| row.has(Flag::Write))?;
         let has_fields = matches!(row.about.group, "hash" | "json") || row.name == "restore";
-        let is_for_any_type =
-            row.about.group == "generic" || matches!(row.name, "set" | "flushdb" | "flushall");
-        (call.database() == 0 && (has_fields || is_for_any_type))
+        let removes =
+            matches!(row.name, "del" | "unlink" | "rename" | "set" | "flushdb" | "flushall");
+        (call.database() == 0 && (has_fields || removes))
             .then_some((call, has_fields && row.grows_data()))
     })
 }

@@ -51,7 +51,11 @@ impl SnapshotWalk<'_> {
             keys: replicated.state.store.len() as u64,
             metadata: replicated.state.metadata,
             tombstones: replicated.state.store.tombstones.clone().unwrap_or_default(),
-            term_crcs: replicated.raft.log().terms().crcs_up_to(end.index),
+            term_crcs: SnapshotHead::stored_crcs(
+                &replicated.state.metadata,
+                replicated.raft.log().terms(),
+                end.index,
+            ),
         })
     }
 

@@ -333,6 +333,17 @@ impl Index {
         self.id(key).is_some()
     }
 
+    /// Returns a number that is proportional to the memory of a key's document, or 0 without one.
+    pub fn weight_of(&self, key: &[u8]) -> usize {
+        self.id(key).map_or(0, |id| self.documents[id].bytes())
+    }
+
+    /// Estimates the memory of documents with this total [weight](Index::weight_of).
+    pub fn bytes_for_weight(&self, weight: usize) -> u64 {
+        let bytes = self.bytes() as u128 * weight.min(self.document_bytes) as u128;
+        (bytes / self.document_bytes.max(1) as u128).try_into().unwrap_or(u64::MAX)
+    }
+
     /// Prefetches documents into the CPU cache, so that their misses overlap.
     pub(crate) fn prefetch(&self, ids: &[u32], with_text: bool) {
         const CELLS_PER_LINE: usize = 64 / size_of::<Cell>();

@@ -122,7 +122,7 @@ fn has_reached_limit(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
         || rules.checks_memory_on_apply && has_reached(parts.store, Size::Data, limit)
 }
 
-/// Whether the data has reached a limit. Flushed keys do not count, so they must make way for it.
+/// Whether the data has reached a limit. Also sweeps flushed keys, which do not count towards it.
 #[inline(always)]
 fn has_reached(store: &mut Store, size: Size, limit: u64) -> bool {
     let bytes = store.databases.size(size);

@@ -11,6 +11,9 @@ use super::{BUCKETS, Bucket, Size, Store};
 /// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
 
+/// Approximate number of items that are swept before one entry. That takes some milliseconds.
+const ENTRY_SWEPT_ITEMS_SOFT: usize = 16 * ITEMS_SOFT;
+
 /// A value up to this size also loses its spare capacity when it is moved.
 const TRIMMED_BYTES_MAX: usize = 8 << 10;
 
@@ -84,15 +87,18 @@ impl Store {
     }
 
     /// Sweeps until the data and the flushed items together are below a limit, because a pipeline
-    /// can flush and refill the store faster than the maintenance frees it. A small rest is not
-    /// worth a pass over the table.
+    /// can flush and refill the store faster than the maintenance frees it. A small remainder is
+    /// not worth a pass over the table.
     #[cold]
     pub(crate) fn sweep_below(&mut self, size: Size, limit: u64) {
-        while self.databases.size(size) + self.databases.flushed.size(size) >= limit
+        let mut items = 0;
+        while items < ENTRY_SWEPT_ITEMS_SOFT
+            && self.databases.size(size) + self.databases.flushed.size(size) >= limit
             && self.databases.flushed.size(size) > limit / 16
             && self.table.is_settled()
             && let Some(bucket) = self.maintenance.sweeping
         {
+            items += self.table.buckets[bucket].len();
             self.sweep(bucket);
         }
     }

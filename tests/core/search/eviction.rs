@@ -337,3 +337,24 @@ fn writes_get_the_index_memory_of_deleted_documents() {
         assert_eq!(cache.keys(0), 6, "{evict:?}");
     }
 }
+
+#[test]
+fn the_memory_of_deleted_documents_follows_their_sizes() {
+    let mut cache = Cache::new(1);
+    cache.write(0, CREATE);
+    cache.store_documents(0..1);
+    let small = "redis.call('HSET', 'h' .. n, 't', 'word') redis.call('SET', 's' .. n, 1)";
+    cache.write(0, &format!("EVAL `for n = 1, 50 do {small} end` 0"));
+    cache.settle();
+    let indexing = |cache: &Cache| {
+        let indexing = Indexing::of(cache.node.store());
+        (indexing.deleted_bytes(), indexing.bytes())
+    };
+    cache.write(0, "EVAL `for n = 1, 50 do redis.call('DEL', 's' .. n) end` 0");
+    assert_eq!(indexing(&cache).0, 0, "a string is no document");
+    cache.write(0, "DEL 0");
+    let (deleted, all) = indexing(&cache);
+    assert!((all / 4..all).contains(&deleted), "{deleted} of {all}");
+    cache.settle();
+    assert_eq!(indexing(&cache).0, 0);
+}

@@ -12,6 +12,7 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::{Command, NodeId, Request};
 use kvorum_state::store::Size;
+use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Pressure, Tier};
 
 use super::{Gauge, Refused, Resource, databases, full_log};
@@ -142,8 +143,10 @@ fn check_at_limit(
     if need > MemoryNeed::Reserve {
         // The write may follow the reply to a deletion, whose memory is not free yet.
         let lasting = replicated.gauges().without_reclaimable(gauge);
-        let may_fit =
-            replicated.state.store.is_flushing() || lasting.fits(can_evict, pending, bytes);
+        let store = &replicated.state.store;
+        let may_fit = store.is_flushing()
+            || Indexing::of(store).deleted_bytes() > 0 && !can_evict
+            || lasting.fits(can_evict, pending, bytes);
         Delay::Freeing.wait_if(lasting != gauge && may_fit)?;
     }
     match need {

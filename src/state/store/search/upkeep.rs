@@ -132,6 +132,8 @@ pub(super) struct Maintained {
     /// The size below which the deferred documents are tried again, although the limit is still
     /// exceeded. A retry after each deletion would be too expensive.
     retry_bytes: usize,
+    /// The [weight](Index::weight_of) of the deleted documents that it still has.
+    deleted_weight: usize,
     /// The memory with which one document may be indexed.
     indexing_bytes: usize,
     /// The last document that has needed more than `indexing_bytes`, and their value then.
@@ -160,6 +162,7 @@ impl Maintained {
             read_keys: 0,
             bytes_max: None,
             retry_bytes: 0,
+            deleted_weight: 0,
             indexing_bytes: INDEXING_BYTES_MIN,
             oversized: None,
             is_waiting: false,
@@ -252,8 +255,7 @@ impl Maintained {
 
     /// Estimates the memory that the deleted documents still take.
     pub(super) fn deleted_bytes(&self) -> u64 {
-        let count = self.index.count();
-        self.index.bytes() as u64 / count.max(1) * count.min(self.pending.deleted.len() as u64)
+        self.index.bytes_for_weight(self.deleted_weight)
     }
 
     /// Whether written or deleted keys remain to be read.
@@ -286,13 +288,19 @@ impl Maintained {
     /// this takes.
     pub(super) fn mark(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
         let is_covered = bucket_of(hash) < self.next_bucket && self.index.schema().covers(key);
+        if is_covered && self.pending.deleted.contains(key) {
+            self.deleted_weight = self.deleted_weight.saturating_sub(self.index.weight_of(key));
+        }
         is_covered.then(|| self.pending.add_written(key))
     }
 
     /// Notes that the change of a marked key is its removal.
     pub(super) fn note_removal(&mut self, key: &[u8]) {
         let Pending { written, found, deleted, .. } = &mut self.pending;
-        deleted.extend(written.take(key).or_else(|| found.take(key)));
+        if let Some(key) = written.take(key).or_else(|| found.take(key)) {
+            self.deleted_weight += self.index.weight_of(&key);
+            deleted.insert(key);
+        }
         inject_bug!(self, DeletedKeyStaysWritten, written.extend(deleted.get(key).cloned()));
     }
 
@@ -335,6 +343,8 @@ impl Maintained {
         while *work > 0
             && let Some(key) = self.pending.deleted.pop_first()
         {
+            let rest = if self.pending.deleted.is_empty() { 0 } else { self.deleted_weight };
+            self.deleted_weight = rest.saturating_sub(self.index.weight_of(&key));
             // The store may insert a key after it has removed it, without marking it again.
             let done = if keys.item(&key).is_some() {
                 self.pending.written.insert(key);
