@@ -79,7 +79,8 @@ mod long {
     #[test]
     fn an_idle_group_makes_one_listing_per_check() {
         let bucket = Bucket::in_memory();
-        let cluster = start(&bucket, 3, &[]);
+        // A busy machine must not cause an election, after which the new leader lists more.
+        let cluster = start(&bucket, 3, &["--election-timeout-ms=3000"]);
         run(&cluster, "SET key 1");
         let commit = cluster.node(cluster.leader()).status_number("commit");
         (1..=3)
