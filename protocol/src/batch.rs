@@ -133,13 +133,20 @@ impl Batch {
     #[inline]
     #[must_use]
     pub fn is_gap(&self) -> bool {
-        self.bytes.len() == BATCH_HEADER_BYTES
+        is_gap(&self.bytes)
     }
 
     /// The commands with their indexes, in order.
     pub fn entries(&self) -> impl Iterator<Item = (LogIndex, Command<'_>)> {
         entries(self.header.first_index, &self.bytes)
     }
+}
+
+/// Whether a checked batch is a [gap](Batch::is_gap).
+#[inline]
+#[must_use]
+pub fn is_gap(batch: &[u8]) -> bool {
+    batch.len() == BATCH_HEADER_BYTES
 }
 
 /// Validates one encoded batch in place, as recovery does with a mapped file.

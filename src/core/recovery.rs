@@ -218,7 +218,7 @@ impl Recovery {
             return Ok(());
         }
         self.learn_members(header, bytes)?;
-        self.log.terms.push_batch(header, bytes.len() == batch::BATCH_HEADER_BYTES);
+        self.log.terms.push_batch(header, batch::is_gap(bytes));
         if self.log.uncommitted.is_empty() && (self.is_alone() || self.is_decided(header)) {
             self.apply(header, bytes);
         } else {
@@ -280,7 +280,7 @@ impl Recovery {
                 ControlFlow::Continue(())
             },
         );
-        if bytes.len() == batch::BATCH_HEADER_BYTES {
+        if batch::is_gap(bytes) {
             self.last_gap = Some((header.term, first..header.last_index()));
         }
         // A gap has no entry that would do this.

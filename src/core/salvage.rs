@@ -7,6 +7,7 @@ use kvorum_protocol::{LogIndex, MemberList};
 use kvorum_state::State;
 
 use crate::recovery::Recovery;
+use crate::replicated::snapshot_head;
 use crate::snapshot::SnapshotHead;
 
 /// The state salvaged from one node.
@@ -55,18 +56,7 @@ impl Recovery {
         let decided = self.log.committed.index;
         self.committed(self.last_index());
         let end = self.log.committed;
-        let head = SnapshotHead {
-            end,
-            members,
-            members_index: LogIndex(0),
-            terms: self.log.terms.between(LogIndex(1), end.index.next()),
-            hash_seed: 0,
-            state_hash: self.state.hash(),
-            keys: self.state.store.len() as u64,
-            metadata: self.state.metadata,
-            tombstones: self.state.store.tombstones.clone().unwrap_or_default(),
-            term_crcs: SnapshotHead::stored_crcs(&self.state.metadata, &self.log.terms, end.index),
-        };
+        let head = snapshot_head(&self.state, &self.log.terms, end, LogIndex(0), members);
         SalvagedState { head, state: self.state, decided, skipped: self.skipped }
     }
 }

@@ -47,11 +47,6 @@ pub struct SnapshotHead {
 }
 
 impl SnapshotHead {
-    /// Returns the checksums that a snapshot with this metadata stores of the `terms` up to `end`.
-    pub(crate) fn stored_crcs(metadata: &StateMetadata, terms: &Terms, end: LogIndex) -> TermCrcs {
-        if metadata.has_term_crcs() { terms.crcs_up_to(end) } else { TermCrcs::new() }
-    }
-
     /// Returns the terms of the log that continues after the snapshot.
     pub(crate) fn log_terms(&self) -> Terms {
         let terms = Terms::from_firsts(self.terms.clone(), self.end.index);

@@ -47,12 +47,13 @@ impl DocumentLimit<'_> {
     #[cold]
     #[must_use]
     pub fn refuses(self, op: &Op<'_>) -> bool {
-        if !self.may_refuse(op) {
+        let long_calls = Vec::from_iter(self.long_calls(op));
+        if long_calls.is_empty() {
             return false;
         }
         let stored = |item: &Item| self.state.items(0, [item.key()].into_iter()).next();
         let was_exceeded = |item| stored(item).is_some_and(|it| self.is_exceeded_by(it));
-        let trial = self.try_write(op);
+        let trial = self.try_write(op, &long_calls);
         trial.store.table.items().any(|item| self.is_exceeded_by(item) && !was_exceeded(item))
     }
 
@@ -73,20 +74,19 @@ impl DocumentLimit<'_> {
             return false;
         };
         Indexing::of(&self.state.store).indexes().any(|index| {
-            item.database() == 0
-                && item.form().kind() == Some(index.schema().kind)
+            item.form().kind() == Some(index.schema().kind)
                 && index.schema().covers(item.key())
                 && index.is_oversized(item.key(), value, self.bytes)
         })
     }
 
     /// Returns the result of a write on a state that has only the documents of its long commands.
-    fn try_write(self, op: &Op<'_>) -> State {
+    fn try_write(self, op: &Op<'_>, long_calls: &[Call<'_>]) -> State {
         let mut trial = State::new(self.state.store.secret(), SessionBounds::default());
         trial.metadata.version = self.state.metadata.version;
         let State { store, metadata, history, scripts, args, reply, .. } = &mut trial;
         let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, LogIndex(1));
-        for call in self.long_calls(op) {
+        for call in long_calls {
             let mut budget = COPY_FACTOR_MAX * call.as_bytes().len() as u64;
             for item in self.state.items(0, call.iter().skip(1)) {
                 if let Some(rest) = budget.checked_sub(item.size()).filter(|_| !item.is_cold())
@@ -98,7 +98,7 @@ impl DocumentLimit<'_> {
             }
         }
         // Short commands on other keys could build any number of large documents.
-        let keys = BTreeSet::from_iter(self.long_calls(op).map(|call| call.likely_key()));
+        let keys = BTreeSet::from_iter(long_calls.iter().map(|call| call.likely_key()));
         for (call, stores) in document_writes(op) {
             if stores && !keys.contains(&call.likely_key()) {
                 continue;

@@ -40,12 +40,6 @@ fn db_index(number: usize) -> u8 {
 }
 
 impl StateMetadata {
-    /// Whether a snapshot of this state has the checksums that identify the log's terms.
-    #[must_use]
-    pub fn has_term_crcs(&self) -> bool {
-        self.rules().probes_with_checksums
-    }
-
     /// Returns the rules of the cluster version in effect.
     #[inline(always)]
     #[must_use]

@@ -180,6 +180,7 @@ fn a_pipeline_that_flushes_and_refills_stays_within_the_limit() {
         }
     }
     server.run_until_idle();
+    assert_eq!(server.node.applied(), server.node.raft().log().end().index);
     let bytes = server.node.store().bytes() as u64;
     assert!(bytes < LIMIT + (1 << 20), "{bytes}");
 }

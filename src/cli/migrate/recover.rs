@@ -466,7 +466,6 @@ impl Changes<'_> {
                 reply => reply == Some(client::Value::Integer(1)),
             };
             self.lookups[group].missing_bytes += if exists { 0 } else { key.memory_bytes };
-            let named = self.kept_names.len();
             let mut is_equal = false;
             match key.payload.and_then(|payload| Some((payload, replies.next()?))) {
                 Some((_, client::Value::Error(error))) => {
@@ -477,10 +476,7 @@ impl Changes<'_> {
                 }
                 compared => is_equal = compared.is_some(),
             }
-            let is_kept = self.list(what, exists)?;
-            if is_equal {
-                self.kept_names.truncate(named);
-            }
+            let is_kept = self.list(what, exists, is_equal)?;
             self.counts.keys += 1;
             self.counts.kept_keys += u64::from(is_kept);
         }
@@ -491,18 +487,23 @@ impl Changes<'_> {
         let found = self.groups.clients()[0].command(&["FUNCTION", "LIST", "LIBRARYNAME", name]);
         let found = found.map_err(|error| failed(TargetError::Call(error)))?;
         let exists = found != client::Value::Array(Vec::new());
-        let is_kept = self.list(format_args!("library {name:?}"), exists)?;
+        let is_kept = self.list(format_args!("library {name:?}"), exists, false)?;
         self.counts.kept_libraries += u64::from(is_kept);
         Ok(())
     }
 
-    /// Returns whether the key or the library is kept.
-    fn list(&mut self, what: std::fmt::Arguments<'_>, exists: bool) -> Result<bool, Error> {
+    /// Returns whether the key or the library is kept. The warning omits one that is equal.
+    fn list(
+        &mut self,
+        what: std::fmt::Arguments<'_>,
+        exists: bool,
+        is_equal: bool,
+    ) -> Result<bool, Error> {
         let is_kept = exists && !self.flags.overwrite;
         if self.flags.dry_run && !is_kept {
             writeln!(self.listing, "{what}: {}", if exists { "overwrite" } else { "add" })?;
         }
-        if is_kept && self.kept_names.len() <= KEPT_NAMES_MAX {
+        if is_kept && !is_equal && self.kept_names.len() <= KEPT_NAMES_MAX {
             self.kept_names.push(what.to_string());
         }
         Ok(is_kept)

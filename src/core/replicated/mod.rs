@@ -37,6 +37,7 @@ use crate::time::{Instant, Now};
 
 pub(crate) use reported_users::ReportedUsers;
 pub use snapshots::SnapshotWalk;
+pub(crate) use snapshots::snapshot_head;
 pub use versions::Versions;
 
 /// The buffer of a reply of this size is passed on instead of copied.

@@ -6,14 +6,38 @@
 //! together.
 
 use kvorum_crash::inject_bug;
-use kvorum_protocol::LogIndex;
+use kvorum_protocol::{LogIndex, MemberList};
 use kvorum_state::State;
 use kvorum_state::sessions::{SessionBounds, SessionSlice};
 use kvorum_state::store::tier::{self, Tier};
 use kvorum_state::store::{ColdItems, WalkSlice};
 
+use crate::raft::{LogEnd, Terms};
 use crate::replicated::ReplicatedState;
+use crate::replicated::versions::stored_term_crcs;
 use crate::snapshot::SnapshotHead;
+
+/// Returns the head of a snapshot of a state, whose log has these terms and is applied up to `end`.
+pub(crate) fn snapshot_head(
+    state: &State,
+    terms: &Terms,
+    end: LogEnd,
+    members_index: LogIndex,
+    members: MemberList,
+) -> SnapshotHead {
+    SnapshotHead {
+        end,
+        members,
+        members_index,
+        terms: terms.between(LogIndex(1), end.index.next()),
+        hash_seed: 0,
+        state_hash: state.hash(),
+        keys: state.store.len() as u64,
+        metadata: state.metadata,
+        tombstones: state.store.tombstones.clone().unwrap_or_default(),
+        term_crcs: stored_term_crcs(state, terms, end.index),
+    }
+}
 
 /// Takes a snapshot in slices, while later entries are applied.
 pub struct SnapshotWalk<'a> {
@@ -41,22 +65,8 @@ impl SnapshotWalk<'_> {
         replicated.state.sessions.begin_walk(end.index);
         replicated.state.store.begin_walk(end.index);
         let (members_index, members) = replicated.raft.membership().committed();
-        Some(SnapshotHead {
-            end,
-            members: members.clone(),
-            members_index,
-            terms: replicated.raft.log().terms().between(LogIndex(1), end.index.next()),
-            hash_seed: 0,
-            state_hash: replicated.state.hash(),
-            keys: replicated.state.store.len() as u64,
-            metadata: replicated.state.metadata,
-            tombstones: replicated.state.store.tombstones.clone().unwrap_or_default(),
-            term_crcs: SnapshotHead::stored_crcs(
-                &replicated.state.metadata,
-                replicated.raft.log().terms(),
-                end.index,
-            ),
-        })
+        let terms = replicated.raft.log().terms();
+        Some(snapshot_head(&replicated.state, terms, end, members_index, members.clone()))
     }
 
     /// Prepares the walk that has just begun for an incremental snapshot.

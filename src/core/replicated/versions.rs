@@ -14,8 +14,10 @@ use kvorum_protocol::cluster_version::{
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
+use kvorum_state::State;
 use kvorum_state::settings::FOUNDING_ENTRY;
 
+use crate::raft::{TermCrcs, Terms};
 use crate::replicated::ReplicatedState;
 
 /// The cluster versions that the applied state does not show yet.
@@ -29,6 +31,15 @@ pub(super) struct VersionState {
 impl VersionState {
     pub(super) fn new(recovered: u16) -> VersionState {
         VersionState { raised: 0, recovered }
+    }
+}
+
+/// Returns the checksums of the terms up to `end`, if a snapshot of this state can store them.
+pub(super) fn stored_term_crcs(state: &State, terms: &Terms, end: LogIndex) -> TermCrcs {
+    if state.metadata.rules().probes_with_checksums {
+        terms.crcs_up_to(end)
+    } else {
+        TermCrcs::new()
     }
 }
 

@@ -489,11 +489,11 @@ impl Snapshots {
         node: &mut Node,
         replies: &mut Vec<Reply>,
     ) {
-        let delays_writes = delays_writes(now, node);
-        let is_urgent = self.is_taking()
-            && (delays_writes
-                || self.incremental.tier(node).is_some() && self.lags_behind_log(node));
+        let lags =
+            self.is_taking() && self.incremental.tier(node).is_some() && self.lags_behind_log(node);
         let Phase::Walking(walking) = &mut self.phase else { return };
+        let delays_writes = delays_writes(now, node);
+        let is_urgent = lags || delays_writes;
         if self.chunks >= CHUNKS_MAX {
             if node.store().stray_bytes() > STRAY_BYTES_MAX {
                 self.fail_with(now, &"the disk cannot keep up with the write rate", node, replies);

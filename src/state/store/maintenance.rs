@@ -92,11 +92,11 @@ impl Store {
     #[cold]
     pub(crate) fn sweep_below(&mut self, size: Size, limit: u64) {
         let mut items = 0;
-        while items < ENTRY_SWEPT_ITEMS_SOFT
+        while let Some(bucket) = self.maintenance.sweeping
+            && items < ENTRY_SWEPT_ITEMS_SOFT
             && self.databases.size(size) + self.databases.flushed.size(size) >= limit
             && self.databases.flushed.size(size) > limit / 16
             && self.table.is_settled()
-            && let Some(bucket) = self.maintenance.sweeping
         {
             items += self.table.buckets[bucket].len();
             self.sweep(bucket);

@@ -247,7 +247,7 @@ impl HeadBody {
         if head.metadata.rules().watch_detects_passing_keys {
             head.tombstones.encode(out);
         }
-        if head.metadata.has_term_crcs() {
+        if head.metadata.rules().probes_with_checksums {
             encode_term_crcs(&head.term_crcs, out);
         }
         head.encode(out);
@@ -279,7 +279,7 @@ impl HeadBody {
             true => Tombstones::decode(&mut head)?,
             false => Tombstones::default(),
         };
-        let term_crcs = match metadata.has_term_crcs() {
+        let term_crcs = match metadata.rules().probes_with_checksums {
             true => decode_term_crcs(&mut head).ok_or(DecodeError::Truncated)?,
             false => TermCrcs::new(),
         };

@@ -256,7 +256,8 @@ impl Visitor for Dumper<'_> {
         match &found.record {
             RecordView::Batch { header, bytes } => {
                 self.count.batches += 1;
-                self.count.entries += if is_gap(bytes) { 0 } else { u64::from(header.count) };
+                self.count.entries +=
+                    if batch::is_gap(bytes) { 0 } else { u64::from(header.count) };
                 self.last_index = header.last_index();
             }
             RecordView::Install { end } if end.index > self.snapshot_index => {
@@ -276,10 +277,6 @@ impl Visitor for Dumper<'_> {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
-fn is_gap(batch: &[u8]) -> bool {
-    batch.len() == batch::BATCH_HEADER_BYTES
-}
-
 /// Prints a batch of an archive as [`dump`] or, if it `is_brief`, as [`outline`] does.
 ///
 /// # Errors
@@ -296,7 +293,7 @@ fn print_batch_line(out: &mut dyn Write, header: &BatchHeader, bytes: &[u8]) -> 
         out,
         "{} term={term} index={first_index}..{} time={log_time} bytes={} prev={prev_crc:08x} \
          crc={crc:08x}",
-        if is_gap(bytes) { "GAP" } else { "BATCH" },
+        if batch::is_gap(bytes) { "GAP" } else { "BATCH" },
         header.last_index(),
         bytes.len()
     )
