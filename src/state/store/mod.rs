@@ -564,7 +564,9 @@ impl Store {
         if let Some(walk) = &mut self.walk {
             walk.before_change(&self.table, hash, database, key);
         }
-        self.search.iter_mut().for_each(|indexes| indexes.mark(hash, database, key));
+        if let Some(indexes) = &mut self.search {
+            indexes.mark(&self.table, hash, database, key);
+        }
         self.tracking.track(&self.leases, hash, database, key);
         let version = || self.table.find(hash, database, key).map(Item::version);
         self.journal.note_change(&self.clock, database, key, version, &mut self.discarded);

@@ -319,22 +319,25 @@ fn a_full_log_leaves_no_write_or_search_waiting_for_eviction() {
 }
 
 #[test]
-fn writes_get_the_index_memory_of_deleted_documents() {
-    for evict in [Evict::None, Evict::Lru] {
+fn writes_get_the_index_memory_of_deleted_or_shortened_documents() {
+    let changes = [("'DEL', key", 0), ("'HSET', key, 't', 1", 260), ("'SET', key, 1", 260)];
+    for (evict, (change, kept)) in
+        [Evict::None, Evict::Lru].into_iter().flat_map(|evict| changes.map(|it| (evict, it)))
+    {
         let memory_max = Some(LIMIT as u64);
         let mut cache = Cache::with(NodeConfig { memory_max, evict, ..lone_config() });
         cache.write(0, CREATE);
         cache.store_documents(0..260);
         cache.settle();
         assert!(cache.bytes() > LIMIT / 4 * 3 && cache.keys(0) == 260, "{}", cache.bytes());
-        cache.append(0, "EVAL return(redis.call('DEL',unpack(redis.call('KEYS','*')))) 0");
-        cache.run_until_idle();
-        assert_eq!(cache.keys(0), 0);
+        cache.write(0, &format!("EVAL `for key = 0, 259 do redis.call({change}) end` 0"));
+        assert_eq!(cache.keys(0), kept);
         for key in 0..6 {
             cache.append(0, &format!("SETRANGE new{key} 900000 x"));
         }
         cache.settle();
-        assert_eq!(cache.keys(0), 6, "{evict:?}");
+        assert_eq!(cache.keys(0), kept + 6, "{evict:?} {change}");
+        assert_eq!(Indexing::of(cache.node.store()).deleted_bytes(), 0);
     }
 }
 

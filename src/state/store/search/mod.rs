@@ -18,7 +18,7 @@ use kvorum_search::{Index, Schema};
 pub use reader::IndexReader;
 use upkeep::{Documents, Maintained};
 
-use super::{Item, KeyHash, Store};
+use super::{Item, KeyHash, Store, Table};
 
 /// The background work of a turn, in the units of [`kvorum_search::Put::work`].
 const TURN_WORK: usize = 1024;
@@ -48,8 +48,8 @@ pub(super) struct Indexes {
     /// The memory that the node has for indexing one document.
     indexing_bytes: usize,
     pub(super) bytes: usize,
-    /// The keys that the current entry has marked.
-    marked: Vec<Box<[u8]>>,
+    /// The keys that the current entry has marked, with their sizes before its first change.
+    marked: BTreeMap<Box<[u8]>, u64>,
     /// The size of the documents that were written since a turn last ended without a backlog.
     backlog_bytes: u64,
 }
@@ -98,12 +98,13 @@ impl Indexes {
     }
 
     /// Notes that a key is about to change.
-    pub(super) fn mark(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+    pub(super) fn mark(&mut self, table: &Table, hash: KeyHash, database: u8, key: &[u8]) {
         if database == self.database {
             let added = self.all.iter_mut().filter_map(|it| it.mark(hash, key));
             if let Some(bytes) = added.reduce(|sum, bytes| sum + bytes) {
                 self.bytes += bytes;
-                self.marked.push(key.into());
+                let size = || table.find(hash, database, key).map_or(0, Item::size);
+                self.marked.entry(key.into()).or_insert_with(size);
             }
         }
     }
@@ -257,13 +258,17 @@ pub fn maintain_indexes(store: &mut Store, database: u8, exceeded_limit: Option<
 pub fn measure_entry(store: &mut Store) -> bool {
     let Some(mut indexes) = store.search.take() else { return false };
     let Indexes { all, database, marked, backlog_bytes, .. } = &mut *indexes;
-    let is_document = |item: &&Item| {
+    let mut bytes = 0;
+    while let Some((key, former)) = marked.pop_first() {
+        let Some(item) = store.item(*database, &key) else { continue };
         let mut schemas = all.iter().map(|it| it.index.schema());
-        schemas.any(|it| item.form().kind() == Some(it.kind) && it.covers(item.key()))
-    };
-    let documents =
-        marked.drain(..).filter_map(|key| store.item(*database, &key)).filter(is_document);
-    let bytes: u64 = documents.map(|item| item.size().max(DOCUMENT_BYTES_MIN)).sum();
+        let is_document = schemas.any(|it| item.form().kind() == Some(it.kind) && it.covers(&key));
+        let size = if is_document { item.size().max(DOCUMENT_BYTES_MIN) } else { 0 };
+        if size < former {
+            all.iter_mut().for_each(|it| it.note_shortening(&key, former - size, former));
+        }
+        bytes += size;
+    }
     *backlog_bytes += bytes;
     store.search = Some(indexes);
     bytes > 0
@@ -323,10 +328,10 @@ impl<'a> Indexing<'a> {
         self.0.map_or(0, |it| it.bytes as u64)
     }
 
-    /// Estimates the memory that the indexes have yet to free for deleted documents.
+    /// Estimates the memory that the indexes have yet to free for deleted or shortened documents.
     #[must_use]
     pub fn deleted_bytes(self) -> u64 {
-        self.maintained().filter(|it| it.has_deletions()).map(Maintained::deleted_bytes).sum()
+        self.maintained().map(Maintained::deleted_bytes).sum()
     }
 
     /// Whether a search index has yet to read a write or a deletion.

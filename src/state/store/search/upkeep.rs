@@ -134,6 +134,8 @@ pub(super) struct Maintained {
     retry_bytes: usize,
     /// The [weight](Index::weight_of) of the deleted documents that it still has.
     deleted_weight: usize,
+    /// The part of their weight that the written documents have lost by being shortened.
+    shortened_weight: usize,
     /// The memory with which one document may be indexed.
     indexing_bytes: usize,
     /// The last document that has needed more than `indexing_bytes`, and their value then.
@@ -163,6 +165,7 @@ impl Maintained {
             bytes_max: None,
             retry_bytes: 0,
             deleted_weight: 0,
+            shortened_weight: 0,
             indexing_bytes: INDEXING_BYTES_MIN,
             oversized: None,
             is_waiting: false,
@@ -253,9 +256,14 @@ impl Maintained {
         !self.pending.deleted.is_empty()
     }
 
-    /// Estimates the memory that the deleted documents still take.
+    /// Estimates the memory that the deleted documents and parts of documents still take.
     pub(super) fn deleted_bytes(&self) -> u64 {
-        self.index.bytes_for_weight(self.deleted_weight)
+        // No write may wait for a cold document, because its disk may hang.
+        let shortened = if self.is_waiting { 0 } else { self.shortened_weight };
+        match shortened + if self.has_deletions() { self.deleted_weight } else { 0 } {
+            0 => 0,
+            weight => self.index.bytes_for_weight(weight),
+        }
     }
 
     /// Whether written or deleted keys remain to be read.
@@ -265,6 +273,7 @@ impl Maintained {
 
     pub(super) fn count_backlog_as_build(&mut self) {
         self.pending.found.append(&mut self.pending.written);
+        self.shortened_weight = 0;
     }
 
     pub(super) fn status(&self) -> IndexStatus<'_> {
@@ -301,7 +310,18 @@ impl Maintained {
             self.deleted_weight += self.index.weight_of(&key);
             deleted.insert(key);
         }
+        if written.is_empty() {
+            self.shortened_weight = 0;
+        }
         inject_bug!(self, DeletedKeyStaysWritten, written.extend(deleted.get(key).cloned()));
+    }
+
+    /// Notes that the document of a marked key has lost `lost` of its `former` bytes.
+    pub(super) fn note_shortening(&mut self, key: &[u8], lost: u64, former: u64) {
+        if self.pending.written.contains(key) {
+            let weight = self.index.weight_of(key) as u128 * u128::from(lost) / u128::from(former);
+            self.shortened_weight += usize::try_from(weight).expect("a part of the weight");
+        }
     }
 
     /// Spends `work` on the pending keys, and then `with_outdated` on the documents that lack the
@@ -410,6 +430,7 @@ impl Maintained {
         let (key, before) = (set.pop_first()?, self.index.bytes());
         self.read_keys += 1;
         self.oversized.take_if(|(oversized, _)| *oversized == key);
+        let weight = if self.shortened_weight > 0 { self.index.weight_of(&key) } else { 0 };
         let Put { work, lacks_memory } = match item.zip(item.and_then(Item::collection)) {
             Some((item, value)) => {
                 let deadline = item.deadline().map(|it| it.0);
@@ -417,6 +438,12 @@ impl Maintained {
                 self.index.put(&key, version, deadline, value, self.bytes_max, self.indexing_bytes)
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
+        };
+        self.shortened_weight = match self.pending.written.is_empty() {
+            true => 0,
+            false if weight == 0 => self.shortened_weight,
+            false => (self.shortened_weight)
+                .saturating_sub(weight.saturating_sub(self.index.weight_of(&key))),
         };
         inject_bug!(self, DefersIndexedDocument, lacks_memory = self.index.contains(&key));
         if lacks_memory {
@@ -469,6 +496,9 @@ impl Maintained {
         }
         if keys().map(|key| PENDING_KEY_BYTES + key.len()).sum::<usize>() != self.pending.bytes {
             return Err("an index counts the memory of its pending keys");
+        }
+        if self.shortened_weight > 0 && self.pending.written.is_empty() {
+            return Err("only written documents count as shortened");
         }
         if self.pending.deferred.iter().any(|key| self.index.contains(key)) {
             return Err("an index has no deferred document");
