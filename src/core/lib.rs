@@ -80,7 +80,7 @@ pub use raft::{
     majority, reached_by,
 };
 pub use recovery::{Recovery, ReplayError};
-pub use refusal::Refusal;
+pub use refusal::{DocumentBound, Refusal};
 pub use replicated::{ReplicatedState, SnapshotWalk, Versions, limits};
 pub use requests::admission::AdmissionState;
 pub use requests::authorization::{Authentication, Principal, UndecidedUsers};

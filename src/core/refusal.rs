@@ -70,7 +70,7 @@ pub enum Refusal {
     /// The build of a search index may need the remaining memory; not applied.
     IndexBuild,
     /// A search index would need too much memory to add the document; not applied.
-    DocumentTooLarge,
+    DocumentTooLarge(DocumentBound),
     /// The disk is full; not applied.
     DiskFull,
     /// The write alone exceeds the disk limit; not applied.
@@ -110,6 +110,17 @@ pub enum Refusal {
     Denied,
     /// An import follows a Redis; not applied.
     ReadOnly,
+}
+
+/// What limits the memory for indexing one document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DocumentBound {
+    /// `--memory-max`.
+    MemoryMax,
+    /// `--resident-max`.
+    ResidentMax,
+    /// The physical memory.
+    FreeMemory,
 }
 
 /// The refusal of pub/sub messages. It has an age instead of a time, because clocks differ.
@@ -158,7 +169,7 @@ impl Refusal {
                 ErrorCode::MemoryLimit
             }
             Refusal::DiskFull | Refusal::LargerThanDisk | Refusal::NoInodes => ErrorCode::DiskFull,
-            Refusal::ReplyTooLarge | Refusal::RequestTooLarge | Refusal::DocumentTooLarge => {
+            Refusal::ReplyTooLarge | Refusal::RequestTooLarge | Refusal::DocumentTooLarge(_) => {
                 ErrorCode::TooLarge
             }
         }
@@ -195,10 +206,17 @@ impl Refusal {
                 "the build of a search index may need the remaining memory, not applied; try again \
                  later (see INFO search)"
             }
-            Refusal::DocumentTooLarge => {
-                "the document needs more memory for its index than --memory-max, --resident-max \
-                 or a quarter of the leader's free memory, not applied; split the document, index \
-                 fewer of its fields, or add memory"
+            Refusal::DocumentTooLarge(DocumentBound::MemoryMax) => {
+                "the document needs more memory for its index than --memory-max, not applied; \
+                 split the document, index fewer of its fields, or raise the limit"
+            }
+            Refusal::DocumentTooLarge(DocumentBound::ResidentMax) => {
+                "the document needs more memory for its index than --resident-max, not applied; \
+                 split the document, index fewer of its fields, or restart with a higher limit"
+            }
+            Refusal::DocumentTooLarge(DocumentBound::FreeMemory) => {
+                "the document needs more memory for its index than the leader has for one \
+                 document, not applied; split the document, or index fewer of its fields"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; start any voter that is down, or \
@@ -267,7 +285,7 @@ impl From<Refusal> for kvorum_etcd::Error {
             Refusal::Denied => Self::PermissionDenied,
             Refusal::Busy | Refusal::Delayed(_) | Refusal::IndexBuild => Self::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,
-            Refusal::RequestTooLarge | Refusal::DocumentTooLarge => Self::RequestTooLarge,
+            Refusal::RequestTooLarge | Refusal::DocumentTooLarge(_) => Self::RequestTooLarge,
             Refusal::QuorumTimeout | Refusal::ReadTimeout | Refusal::DelayedAtLeader(_) => {
                 Self::Timeout
             }

@@ -59,7 +59,7 @@ fn a_document_that_is_too_large_to_index_is_refused() {
             [&[&*write][..], &[&format!("JSON.SET j $ {array}")], &["MULTI", &write, "EXEC"]]
         {
             let reply = client.pipeline(lines).pop().unwrap();
-            assert!(reply.contains("the document needs more memory"), "{reply}");
+            assert!(reply.contains("needs more memory for its index than --memory-max"), "{reply}");
         }
         assert_eq!(ask(&mut client, "FT.SEARCH h @t:{x} NOCONTENT"), "*2 :1 $5 doc:1");
         assert_eq!(ask(&mut client, "EXISTS j"), ":0");
@@ -100,6 +100,28 @@ fn a_large_document_that_no_request_contains_is_found() {
         client.send(&["EVAL", &format!("{tags} {store} return 1"), "0"]);
         assert_eq!(client.next(), ":1 ");
         assert_eq!(ask(&mut client, "FT.SEARCH h @t:{449999} NOCONTENT"), "*2 :1 $5 doc:1");
+    }
+}
+
+#[test]
+fn an_index_that_one_document_has_taken_beyond_the_limit_is_rebuilt() {
+    let mut cluster = Cluster::start_with(1, 0, &["--memory-max=8mb"]);
+    let mut client = Resp::connect(cluster.address(1));
+    assert_eq!(ask(&mut client, "FT.CREATE h SCHEMA t TAG"), "+OK");
+    let store = "for key = ARGV[1], ARGV[2] do local tags = {} \
+        for n = 1, ARGV[3] do tags[n] = key .. 'x' .. n end \
+        redis.call('HSET', key, 't', table.concat(tags, ',')) end return 1";
+    for (range, count) in [(["1", "200", "100"], 200), (["0", "0", "100000"], 201)] {
+        client.send(&[&["EVAL", store, "0"][..], &range].concat());
+        assert_eq!(client.next(), ":1 ");
+        assert_eq!(ask(&mut client, "FT.SEARCH h * LIMIT 0 0"), format!("*1 :{count}"));
+    }
+    assert!(ask(&mut client, "SET more data").starts_with("-OOM"));
+    assert_eq!(ask(&mut client, "DEL 1"), ":1");
+    for _ in 0..2 {
+        cluster.kill(1);
+        cluster.start_node(1);
+        assert_eq!(call(&cluster, 1, "FT.SEARCH h * LIMIT 0 0"), "*1 :200");
     }
 }
 

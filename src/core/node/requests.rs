@@ -83,7 +83,7 @@ impl Node {
         self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
             || matches!(command.op, Op::Call(_) | Op::Transaction(_))
                 && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
-                && self.replicated.document_limit().may_refuse(&command.op)
+                && self.replicated.document_limit().0.may_refuse(&command.op)
     }
 
     /// Estimates the size of the stored values that a call would return now.

@@ -141,8 +141,11 @@ impl Admission {
         if replicated.gauges().are_checked() {
             check_limits(replicated, sender, command)?;
         }
-        if bytes >= OVERSIZED_WRITE_BYTES_MIN && replicated.document_limit().refuses(&command.op) {
-            return Err(Refusal::DocumentTooLarge.into());
+        if bytes >= OVERSIZED_WRITE_BYTES_MIN
+            && let (limit, bound) = replicated.document_limit()
+            && limit.refuses(&command.op)
+        {
+            return Err(Refusal::DocumentTooLarge(bound).into());
         }
         let index = if is_early {
             push_acknowledged(replicated, command)

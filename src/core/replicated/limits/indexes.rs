@@ -17,6 +17,7 @@ use kvorum_state::store::search::{
 use kvorum_state::store::tier::Tier;
 
 use super::{Gauge, Gauges, Resource};
+use crate::refusal::DocumentBound;
 use crate::replicated::ReplicatedState;
 
 /// A text of rare words takes this multiple of its size in a search index.
@@ -48,14 +49,6 @@ pub(crate) struct IndexBuilds {
     initial_data_bytes: u64,
     /// The size that this leader has last written to the log.
     logged_bytes: Option<u64>,
-}
-
-impl Gauge {
-    /// Returns the growth at which the indexes pause. One `FT.CREATE` can need any amount of memory
-    /// on every node. The margin of 25 % lets an index that has fit before be rebuilt.
-    fn bytes_until_pause(self) -> u64 {
-        self.max.saturating_add((self.max / 4).max(2 * self.margin())).saturating_sub(self.used)
-    }
 }
 
 impl<'a> Gauges<'a> {
@@ -131,10 +124,27 @@ impl<'a> Gauges<'a> {
         config.physical_bytes.saturating_sub(used as u64) / 4
     }
 
+    /// Returns the growth at which the indexes pause. One `FT.CREATE` can need any amount of memory
+    /// on every node. The margin of 25 % lets an index that has fit before be rebuilt.
+    fn bytes_until_pause(self, gauge: Gauge) -> u64 {
+        let end = gauge.max.saturating_add((gauge.max / 4).max(2 * gauge.margin()));
+        let bytes = end.saturating_sub(gauge.used);
+        if gauge.resource != Resource::Memory || self.0.index_builds.stage == Stage::Loaded {
+            return bytes;
+        }
+        // One document may have taken the indexes beyond that margin. They are loaded like the
+        // data, whatever `--memory-max` is, so that a restart does not end the searches.
+        let recorded = self.recorded_bytes();
+        let unrecorded = 2 * RECORDED_CHANGE_BYTES_MIN.max(recorded / RECORDED_PART);
+        let rest = recorded.saturating_add(unrecorded).saturating_sub(self.indexing().bytes());
+        if recorded > 0 && rest <= self.indexing_bytes() { bytes.max(rest) } else { bytes }
+    }
+
     /// Returns the limit at which the indexes pause, if any.
     fn exceeded_limit(self) -> Option<ExceededLimit> {
-        let gauge =
-            self.own().find(|it| it.resource != Resource::Disk && it.bytes_until_pause() == 0)?;
+        let gauge = self
+            .own()
+            .find(|it| it.resource != Resource::Disk && self.bytes_until_pause(*it) == 0)?;
         Some(ExceededLimit { flag: gauge.resource.limit(), can_evict: self.can_evict(gauge) })
     }
 }
@@ -161,14 +171,19 @@ impl ReplicatedState {
         self.record_index_bytes();
     }
 
-    /// Returns the limit beyond which the leader refuses a document.
+    /// Returns the limit beyond which the leader refuses a document, and what sets it.
     #[cold]
-    pub(crate) fn document_limit(&self) -> DocumentLimit<'_> {
+    pub(crate) fn document_limit(&self) -> (DocumentLimit<'_>, DocumentBound) {
         let gauges = self.gauges();
-        let limits = gauges.own().filter(|it| it.resource != Resource::Disk).map(|it| it.max);
-        let bytes = limits.fold(gauges.indexing_bytes(), u64::min).try_into().unwrap_or(usize::MAX);
-        let bytes = bytes.clamp(INDEXING_BYTES_MIN, INDEXING_BYTES_MAX);
-        DocumentLimit { state: &self.state, bytes }
+        let free = gauges.indexing_bytes().min(INDEXING_BYTES_MAX as u64);
+        let lower = gauges.own().filter(|it| it.resource != Resource::Disk && it.max < free);
+        let (bytes, bound) = match lower.min_by_key(|it| it.max) {
+            Some(Gauge { resource: Resource::Memory, max, .. }) => (max, DocumentBound::MemoryMax),
+            Some(Gauge { max, .. }) => (max, DocumentBound::ResidentMax),
+            None => (free, DocumentBound::FreeMemory),
+        };
+        let bytes = usize::try_from(bytes).expect("at most the maximum").max(INDEXING_BYTES_MIN);
+        (DocumentLimit { state: &self.state, bytes }, bound)
     }
 
     /// Updates the memory with which one document may be indexed.
@@ -194,7 +209,7 @@ impl ReplicatedState {
             .map(|it| it.margin_end().saturating_sub(it.used))
             .filter(|bytes| *bytes > 0 || is_evicting);
         // A search can read many keys in one step, which must not skip the pause.
-        let until_pause = gauges.own().filter(is_memory).map(Gauge::bytes_until_pause);
+        let until_pause = gauges.own().filter(is_memory).map(|it| gauges.bytes_until_pause(it));
         let headroom = until_wait.chain(until_pause.filter(|bytes| *bytes > 0)).min();
         set_headroom(&mut self.state.store, headroom.unwrap_or(u64::MAX));
     }
@@ -208,9 +223,10 @@ impl ReplicatedState {
         let (gauges, IndexBuilds { stage, logged_bytes, .. }) = (self.gauges(), &self.index_builds);
         let bytes = gauges.indexing().bytes();
         let former = logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
-        // A full log keeps its space for deletions.
+        // A full log keeps its space for deletions. Each restart would let a paused index grow.
         if *stage == Stage::Loaded
             && bytes.abs_diff(former) > RECORDED_CHANGE_BYTES_MIN.max(former / RECORDED_PART)
+            && (bytes < former || !gauges.indexing().statuses().any(|it| it.is_paused))
             && !self.raft.is_transferring()
             && !self.raft.log().capacity().is_last()
         {

@@ -13,7 +13,7 @@ use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
 use crate::delays::Delay;
 use crate::raft::RaftRole;
-use crate::refusal::{NotAdmitted, Refusal, Verdict};
+use crate::refusal::{DocumentBound, NotAdmitted, Refusal, Verdict};
 use crate::replicated::ReplicatedState;
 use crate::replicated::limits::admission::Sender;
 use crate::requests::Requests;
@@ -25,7 +25,7 @@ use crate::shards::{LOST, OUTDATED, REBUILT, REMOVED, RESTORED, Shards};
 use crate::time::{Instant, Now};
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 15] = [
+const REFUSALS: [Refusal; 17] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -40,7 +40,9 @@ const REFUSALS: [Refusal; 15] = [
     Refusal::DatabaseLimit,
     Refusal::IndexBuild,
     Refusal::LargerThanDisk,
-    Refusal::DocumentTooLarge,
+    Refusal::DocumentTooLarge(DocumentBound::MemoryMax),
+    Refusal::DocumentTooLarge(DocumentBound::ResidentMax),
+    Refusal::DocumentTooLarge(DocumentBound::FreeMemory),
 ];
 
 /// Returns the refusal that a report's code stands for.
