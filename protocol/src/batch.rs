@@ -261,7 +261,7 @@ impl BatchBuilder {
     /// # Panics
     /// When the batch grows beyond [`BATCH_BYTES_MAX`]: admission has checked the command's size,
     /// and the batch is sealed when it is soft-full.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, command: &Command<'_>) -> LogIndex {
         let length = command.encoded_len();
         let end = self.bytes.len().max(BATCH_HEADER_BYTES) + 4 + length;

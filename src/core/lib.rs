@@ -85,6 +85,7 @@ pub use replicated::{ReplicatedState, SnapshotWalk, Versions, limits};
 pub use requests::admission::AdmissionState;
 pub use requests::authorization::{Authentication, Principal, UndecidedUsers};
 pub use requests::replica_wait::Wait;
+pub use requests::runs::Run;
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;
 pub use shards::{Lane, StepRequest};

@@ -165,6 +165,13 @@ pub enum Answer {
 }
 
 impl Answer {
+    /// Whether it is no refusal, and all its bytes are copied.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_copied(&self) -> bool {
+        !matches!(self, Answer::Item { .. } | Answer::LongReply { .. } | Answer::Refused(_))
+    }
+
     /// Returns the answer for the client. A command's `reply` is appended to `values`, and
     /// `limit` returns the limit that has refused it.
     #[inline]

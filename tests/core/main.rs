@@ -15,6 +15,7 @@ mod long_strings;
 mod memory;
 mod model;
 mod one_state;
+mod runs;
 mod scripts;
 mod search;
 mod tiering;

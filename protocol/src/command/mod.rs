@@ -215,7 +215,7 @@ impl<'a> Command<'a> {
     }
 
     /// Returns the number of bytes that [`encode`](Command::encode) appends.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let session = if self.session.is_some() { COMMAND_SESSION_BYTES } else { 0 };
@@ -246,7 +246,7 @@ impl<'a> Command<'a> {
     }
 
     /// Calls `put` with each part of the layout above.
-    #[inline]
+    #[inline(always)]
     pub fn encode_with(&self, mut put: impl FnMut(&[u8])) {
         let (window, raise);
         let (opcode, key, rest): (u8, &[u8], &[u8]) = match self.op {

@@ -73,12 +73,22 @@ const CODED: [&str; 6] =
 pub const BULK_END: &[u8] = b"\r\n";
 
 /// Appends the reply to a data command.
-#[inline]
+#[inline(always)]
 pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Response<'_>) {
+    match *response {
+        Response::Value { value, .. } => Reply::new(out, version).bulk(value),
+        Response::Written { .. } | Response::Ok => out.extend_from_slice(b"+OK\r\n"),
+        _ => encode_other(out, version, shape, response),
+    }
+}
+
+#[inline]
+fn encode_other(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Response<'_>) {
     let mut reply = Reply::new(out, version);
     match *response {
-        Response::Value { value, .. } => reply.bulk(value),
-        Response::Written { .. } | Response::Ok => reply.simple("OK"),
+        Response::Value { .. } | Response::Written { .. } | Response::Ok => {
+            unreachable!("the caller encodes these")
+        }
         Response::NotFound => match shape {
             Shape::Deleted | Shape::Number => reply.unsigned(0),
             Shape::Value | Shape::Values | Shape::Done | Shape::Wait | Shape::Waitaof => {

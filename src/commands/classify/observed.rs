@@ -338,12 +338,12 @@ impl SlowLog {
     }
 
     /// Whether the reply to a command can be large enough for an entry.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn may_log_reply(&self, command: CommandNumber, args: Arguments<'_>) -> bool {
         let is_short = HAS_SHORT_REPLY[command.index()]
             || command == const { CommandNumber::of("set") }
-                && !args.from(0).skip(3).any(|option| is(option, "GET"));
+                && !(3..args.len()).any(|at| is(args.get(at), "GET"));
         self[LogKind::LargeReply].takes(if is_short { SHORT_REPLY_BYTES_MAX } else { u64::MAX })
     }
 }

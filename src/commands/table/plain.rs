@@ -36,6 +36,16 @@ static PLAIN: [Option<PlainCommand>; NUMBERS] = {
     plain
 };
 
+impl CommandNumber {
+    /// Whether the command is [plain](PlainCommand) and not [costly](CommandNumber::is_costly), so
+    /// that its admission depends only on its size.
+    #[inline]
+    #[must_use]
+    pub fn is_plain(self) -> bool {
+        PLAIN[self.index()].is_some() && !self.is_costly()
+    }
+}
+
 impl PlainCommand {
     const fn of_row(number: CommandNumber, row: &'static CommandSpec) -> Option<PlainCommand> {
         let reads = match row.run {

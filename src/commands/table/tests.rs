@@ -24,6 +24,38 @@ fn with_args<R>(words: &[&[u8]], then: impl FnOnce(Arguments<'_>) -> R) -> R {
     then(args.of(&input))
 }
 
+/// A run skips these tests.
+#[test]
+fn no_plain_command_needs_a_check_of_its_own() {
+    use kvorum_protocol::{Command, Request};
+
+    use crate::pause::changes_pause;
+
+    let mut count = 0;
+    for row in rows() {
+        let mut bytes = Vec::new();
+        Call::encode(0, [row.name.as_bytes(), b"1", b"1", b"1"].into_iter(), &mut bytes);
+        let call = Call::written(&bytes);
+        let (number, command) = (CommandNumber::of_call(call), Command::new(Op::Call(call)));
+        let needs = [
+            number.blocks(),
+            changes_pause(&command.op),
+            crate::needs_sync(&command),
+            crate::may_run_script(&command),
+            crate::may_begin_import(&command.op),
+            crate::may_need_all_keys(&Request::Write(command)),
+            acl::uses_leases(&Request::Write(command)),
+            crate::drops_index(&command.op),
+            crate::reads_index(call),
+            crate::lists_keys(call),
+            crate::ExportCommand::is_named_by(call),
+        ];
+        assert!(!number.is_plain() || !needs.contains(&true), "{}: {needs:?}", row.name);
+        count += usize::from(number.is_plain());
+    }
+    assert!(count > 100, "{count}");
+}
+
 #[test]
 fn every_row_is_found_by_its_name_in_any_case() {
     for row in with_subcommands() {

@@ -164,7 +164,7 @@ impl Node {
     #[inline(always)]
     pub fn get_now(&mut self, hash: KeyHash, key: &[u8]) -> Result<Option<&Item>, Refusal> {
         let found = as_string(self.replicated.state.found(hash, key))?;
-        self.requests.read_counts.count(found.is_some());
+        self.replicated.read_counts.count(found.is_some());
         Ok(found)
     }
 

@@ -1,15 +1,19 @@
-//! The interface for requests that can do without a wait.
+//! The interface for requests that can do without a wait or a check.
 
-use kvorum_protocol::Command;
+use std::time::Duration;
+
+use kvorum_protocol::{Command, LogIndex, Quorum, Read};
+use kvorum_state::store::KeyHash;
 
 use crate::node::Node;
 use crate::options::{DryRunOutcome, ReadContext};
 use crate::output::ReplyTo;
 use crate::requests::authorization::Principal;
+use crate::requests::runs::Run;
 use crate::time::Now;
 
 impl Node {
-    /// Returns the handle for dry runs and pinned reads.
+    /// Returns the handle for runs, dry runs and pinned reads.
     #[inline]
     pub fn shortcuts(&mut self) -> Shortcuts<'_> {
         Shortcuts(self)
@@ -20,6 +24,39 @@ impl Node {
 pub struct Shortcuts<'a>(&'a mut Node);
 
 impl Shortcuts<'_> {
+    /// Begins a [`Run`] with the entry `first`, a plain write that was just admitted. `read_quorum`
+    /// is the connection's R. Returns `None` if each command needs checks of its own.
+    #[inline]
+    pub fn begin_run(self, now: &Now, first: LogIndex, read_quorum: Option<Quorum>) -> Option<Run> {
+        let Node { requests, replicated, shards, .. } = self.0;
+        requests.begin_run(replicated, shards, now, (first, read_quorum))
+    }
+
+    /// Like [`Node::write`], for a plain write with the user and the W of the run's first. `to` has
+    /// its destination and its timeout. Returns its index, or `None` if it is not admitted.
+    #[inline(always)]
+    pub fn write_in_run(
+        self,
+        run: &mut Run,
+        to: (ReplyTo, Option<Duration>),
+        command: &Command<'_>,
+    ) -> Option<LogIndex> {
+        self.0.requests.write_in_run(&mut self.0.replicated, run, to, command)
+    }
+
+    /// Like [`Node::read`], for a plain read that waits for the run's last write. Returns the
+    /// present size of its values, or `None` if it is not admitted.
+    #[inline(always)]
+    pub fn read_in_run(
+        self,
+        run: &Run,
+        to: (ReplyTo, Option<Duration>),
+        read: &Read<'_>,
+        hash: Option<KeyHash>,
+    ) -> Option<usize> {
+        self.0.requests.read_in_run(&mut self.0.replicated, run, to, (read, hash))
+    }
+
     /// Takes a write if it seems to change nothing, to answer it without an entry. `context` has
     /// the options of the write. A ready reply is built in `scratch`.
     ///

@@ -123,8 +123,8 @@ impl Node {
             memory_bytes: self.replicated.state.bytes(),
             ended: self.replicated.state.ended,
             evicted: self.replicated.state.evicted,
-            reads_found: self.requests.read_counts.hits,
-            reads_missed: self.requests.read_counts.misses,
+            reads_found: self.replicated.read_counts.hits.get(),
+            reads_missed: self.replicated.read_counts.misses.get(),
         }
     }
 

@@ -205,7 +205,7 @@ impl Log {
     // Growing and shrinking
 
     /// Adds a command to the open batch.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, command: &Command<'_>) -> LogIndex {
         self.open.push(command)
     }

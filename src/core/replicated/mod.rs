@@ -10,6 +10,8 @@ mod snapshots;
 mod subscribers;
 mod versions;
 
+use std::cell::Cell;
+
 use kvorum_commands::ClientPause;
 use kvorum_commands::{ListedPage, listed_page, lists_keys, needs_sync};
 use kvorum_etcd::View;
@@ -43,6 +45,21 @@ pub use versions::Versions;
 /// The buffer of a reply of this size is passed on instead of copied.
 const MOVED_REPLY_BYTES_MIN: usize = 64 << 10;
 
+/// Counts the GETs that found their key, and those that did not.
+#[derive(Default)]
+pub(crate) struct ReadCounts {
+    pub(crate) hits: Cell<u64>,
+    pub(crate) misses: Cell<u64>,
+}
+
+impl ReadCounts {
+    /// Counts one GET.
+    #[inline(always)]
+    pub(crate) fn count(&self, is_hit: bool) {
+        (if is_hit { &self.hits } else { &self.misses }).update(|count| count + 1);
+    }
+}
+
 /// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
 /// propose entries.
 pub struct ReplicatedState {
@@ -59,6 +76,7 @@ pub struct ReplicatedState {
     /// the entries that a follower may have answered.
     pub(crate) announces_from: Instant,
     pub(crate) delays: Delays,
+    pub(crate) read_counts: ReadCounts,
     index_builds: IndexBuilds,
     pub(crate) reported_users: ReportedUsers,
     pub(crate) subscribers: subscribers::Subscribers,
@@ -92,6 +110,7 @@ impl ReplicatedState {
             refused: None,
             announces_from: Instant::default(),
             delays: Delays::default(),
+            read_counts: ReadCounts::default(),
             index_builds: IndexBuilds::default(),
             subscribers: subscribers::Subscribers::default(),
             #[cfg(feature = "seeded-bugs")]

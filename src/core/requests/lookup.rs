@@ -175,6 +175,9 @@ pub fn look_up_into(
     let applying = &replicated.applying;
     let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
     let answer = answer_into(&replicated.state, read, to.connection, hash, values);
+    if let Read::Get(_) = read {
+        replicated.read_counts.count(answer != Answer::NotFound);
+    }
     if let Some(began) = began {
         applying.end_request(&Request::Read(*read), to, began);
     }

@@ -5,6 +5,7 @@
 //! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
 //!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
 //!   applied (`read_queue`). `read_time` hides expired keys, and `lookup` executes the read.
+//! - `runs` lets the plain commands of a pipeline share the checks of its first write.
 //! - `dry_runs` answers a write that changes nothing as a read.
 //! - `forwarding` serves writes on a follower, and keeps requests alive during an election.
 //! - `authorization` keeps a request from passing a change of its user.
@@ -21,6 +22,7 @@ mod read_rounds;
 mod read_time;
 mod reads;
 pub(crate) mod replica_wait;
+pub(crate) mod runs;
 mod write_queue;
 mod writes;
 
@@ -41,7 +43,6 @@ use crate::requests::read_index::ReadQueries;
 use crate::requests::read_queue::PendingReads;
 use crate::requests::read_rounds::HeldReads;
 use crate::requests::read_time::WatchTimes;
-use crate::requests::reads::ReadCounts;
 use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::PendingWrites;
 use crate::time::Instant;
@@ -64,7 +65,6 @@ pub(crate) struct Requests {
     timeouts_resume_at: Instant,
     pub(crate) admission: Admission,
     pub(crate) replies: Replies,
-    pub(crate) read_counts: ReadCounts,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
     kept_rounds: HeldReads,
@@ -88,7 +88,6 @@ impl Requests {
             timeouts_resume_at: Instant::default(),
             admission: Admission::default(),
             replies: Replies::default(),
-            read_counts: ReadCounts::default(),
             #[cfg(feature = "seeded-bugs")]
             kept_rounds: HeldReads::default(),
         }

@@ -56,6 +56,7 @@ pub enum ReadKind {
 
 impl OwnedRead {
     /// Copies the keys.
+    #[inline]
     pub fn new(read: &Read<'_>) -> OwnedRead {
         let (kind, keys) = OwnedRead::parts(read);
         OwnedRead::from_parts(kind, keys)
@@ -87,7 +88,15 @@ impl OwnedRead {
     /// Returns its command, unless it is one of the binary protocol's own.
     #[inline]
     fn call(&self) -> Option<Call<'_>> {
-        matches!(self.kind, ReadKind::Call).then(|| Call::written(&self.keys))
+        matches!(self.kind, ReadKind::Call).then(|| Call::trusted(&self.keys))
+    }
+
+    /// Returns the key of a GET, or the first argument of a command.
+    pub(super) fn first_key(&self) -> Option<&[u8]> {
+        match self.kind {
+            ReadKind::Get => Some(&self.keys),
+            _ => self.call()?.iter().nth(1),
+        }
     }
 
     /// Returns the borrowed form of the read.
@@ -100,11 +109,8 @@ impl OwnedRead {
             ReadKind::GetMany => Read::GetMany(list()),
             ReadKind::Exists => Read::Exists(list()),
             ReadKind::Length => Read::Length(&self.keys),
-            ReadKind::Call => Read::Call(Call::written(&self.keys)),
-            ReadKind::Transaction => {
-                let transaction = Transaction::decode(&self.keys);
-                Read::Transaction(transaction.expect("it was one when it was stored"))
-            }
+            ReadKind::Call => Read::Call(Call::trusted(&self.keys)),
+            ReadKind::Transaction => Read::Transaction(Transaction::trusted(&self.keys)),
         }
     }
 }
@@ -148,7 +154,23 @@ impl TimeoutScan {
 }
 
 /// The number of reads whose keys are prefetched together.
-const PREFETCHED_READS: usize = 16;
+pub(super) const PREFETCHED_READS: usize = 16;
+
+/// Prefetches the keys and elements of reads, which have left the CPU cache since their arrival.
+#[inline]
+pub(super) fn prefetch_reads<'a>(
+    table: &Table,
+    reads: impl Iterator<Item = (&'a OwnedRead, Option<KeyHash>)> + Clone,
+) {
+    let reads = reads.filter_map(|(read, hash)| {
+        // The hash is only a hint, so it may ignore `SWAPDB`.
+        let call = read.call();
+        Some((hash?.in_database(call.map_or(0, |it| it.database())), call))
+    });
+    table.prefetch_all(reads.clone().map(|(hash, _)| hash));
+    let calls = reads.filter_map(|(hash, call)| Some((hash, call.filter(|it| it.len() > 2)?)));
+    table.prefetch_elements(calls.filter_map(|(hash, it)| Some((hash, likely_element(it)?))));
+}
 
 /// The capacity that a short queue retains.
 const KEPT_READS: usize = 4096;
@@ -262,18 +284,11 @@ impl PendingReads {
         Some(read)
     }
 
-    /// Prefetches the keys and elements of the first reads, which have left the CPU cache since
-    /// their arrival. Returns how many follow the first.
+    /// Prefetches the first reads, and returns how many follow the very first.
     #[inline(never)]
     fn prefetch(&mut self, table: &Table) -> usize {
-        let first = self.ordered.iter().take(PREFETCHED_READS).filter_map(|(_, it)| {
-            // The hash is only a hint, so it may ignore `SWAPDB`.
-            let call = it.read.call();
-            Some((it.hash?.in_database(call.map_or(0, |it| it.database())), call))
-        });
-        table.prefetch_all(first.clone().map(|(hash, _)| hash));
-        let calls = first.filter_map(|(hash, call)| Some((hash, call.filter(|it| it.len() > 2)?)));
-        table.prefetch_elements(calls.filter_map(|(hash, it)| Some((hash, likely_element(it)?))));
+        let first = self.ordered.iter().take(PREFETCHED_READS);
+        prefetch_reads(table, first.map(|(_, it)| (&it.read, it.hash)));
         if self.ordered.len() < self.ordered.capacity() / 4 {
             self.ordered.shrink_to(KEPT_READS.max(2 * self.ordered.len()));
         }

@@ -103,7 +103,7 @@ impl HeldReads {
         deadline: Instant,
         arrival: LogIndex,
         write: impl FnOnce(&mut Values) -> Answer,
-    ) -> Answer {
+    ) {
         let held = self.held(condition);
         let before = held.bytes();
         let answer = write(&mut held.values);
@@ -117,7 +117,6 @@ impl HeldReads {
         let bytes = held.bytes() - before;
         self.replies += 1;
         self.value_bytes += bytes;
-        answer
     }
 
     /// Holds a follower's read index until `condition` is met.

@@ -7,7 +7,7 @@ use kvorum_protocol::{LogIndex, NodeId, Quorum, Read, Response};
 
 use crate::conditions;
 use crate::options::{Options, ReadContext, ReadOutcome};
-use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo, value_response};
+use crate::output::{Output, POLL_VALUES_BYTES_SOFT, Reply, ReplyTo, value_response};
 use crate::raft::{Condition, EntryId, Needed, RaftRole, majority};
 use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
@@ -26,22 +26,6 @@ pub(crate) const WAITING_READS_MAX: usize = 1 << 18;
 
 /// No further read is queued once the keys and held values of pending reads reach this size.
 pub(crate) const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
-
-/// Counts the GETs that found their key, and those that did not.
-#[derive(Default)]
-pub(crate) struct ReadCounts {
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
-}
-
-impl ReadCounts {
-    /// Counts one GET.
-    #[inline(always)]
-    pub(crate) fn count(&mut self, is_hit: bool) {
-        self.hits += u64::from(is_hit);
-        self.misses += u64::from(!is_hit);
-    }
-}
 
 /// Returns the quorum of a read. A member without data would deny keys that exist, so it needs at
 /// least a majority.
@@ -132,7 +116,7 @@ impl Requests {
         if let Read::Get(key) = read {
             let hash = context.hash.unwrap_or_else(|| replicated.state.store.table.hash(key));
             let found = replicated.state.found(hash, key);
-            self.read_counts.count(found.is_some());
+            replicated.read_counts.count(found.is_some());
             let found = as_string(found)?;
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
@@ -362,7 +346,7 @@ impl Requests {
         let before = self.rounds.value_bytes();
         let take =
             |values: &mut _| look_up_into(replicated, read, context.to, context.hash, values);
-        let answer = self.rounds.hold(
+        self.rounds.hold(
             condition,
             context.to,
             read,
@@ -370,9 +354,6 @@ impl Requests {
             replicated.raft.log().next_index(),
             take,
         );
-        if let Read::Get(_) = read {
-            self.read_counts.count(answer != Answer::NotFound);
-        }
         let value_bytes = self.rounds.value_bytes() - before;
         Ok(ReadOutcome::Waiting { value_bytes })
     }
@@ -412,6 +393,11 @@ impl Requests {
         if replicated.raft.membership().is_alone() && after <= replicated.raft.log().applied() {
             return false;
         }
+        self.has_too_many_reads()
+    }
+
+    #[inline]
+    pub(super) fn has_too_many_reads(&self) -> bool {
         let len = self.reads.len() + self.queries.len() + self.rounds.len();
         let key_bytes = self.reads.key_bytes() + self.queries.key_bytes();
         let bytes = key_bytes + self.rounds.value_bytes();
@@ -496,7 +482,8 @@ impl Requests {
             return true;
         }
         self.reads.use_secret(replicated.state.store.table.secret());
-        while replicated.steps() < steps_end
+        let mut is_spent = replicated.steps() >= steps_end;
+        while !is_spent
             && let Some(waiting) =
                 self.reads.take(replicated.raft.log().applied(), &replicated.state.store.table)
         {
@@ -514,15 +501,16 @@ impl Requests {
                     waiting.arrival,
                     |values| look_up_into(replicated, &read, waiting.to, waiting.hash, values),
                 );
-                continue;
+            } else {
+                let (to, values) = (waiting.to, &mut out.values);
+                let answer = look_up_into(replicated, &read, to, waiting.hash, values);
+                out.replies.push(Reply { to, answer });
             }
-            let answer = look_up_into(replicated, &read, waiting.to, waiting.hash, &mut out.values);
-            out.replies.push(Reply { to: waiting.to, answer });
-            if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
-                return true;
-            }
+            // A GET takes no steps.
+            is_spent = out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT
+                || !matches!(read, Read::Get(_)) && replicated.steps() >= steps_end;
         }
-        replicated.steps() >= steps_end
+        is_spent
     }
 
     /// Returns a read, unless it has waited for announced entries and would see a key whose TTL

@@ -87,6 +87,8 @@ pub enum Bug {
     ReadNotPinned,
     /// A former leader sends a write to its successor, although it has answered its pinned reads.
     PinnedWriteResent,
+    /// A read in a run does not wait for the write before it.
+    ReadPassesItsRun,
     /// A leader keeps its read lease after it has sent `TimeoutNow`.
     LeaseSurvivesTransfer,
     /// A restarted voter votes although it has promised a read lease.
@@ -392,7 +394,7 @@ impl Bug {
     ];
 
     /// The bugs of the paths that save a request a wait.
-    pub const OF_SHORTCUTS: [Bug; 7] = [
+    pub const OF_SHORTCUTS: [Bug; 8] = [
         Bug::DryRunWithoutRead,
         Bug::FollowerCountsAmongFive,
         Bug::FollowerCountsInOldTerm,
@@ -400,6 +402,7 @@ impl Bug {
         Bug::TimeStandsStillAtFollower,
         Bug::ReadNotPinned,
         Bug::PinnedWriteResent,
+        Bug::ReadPassesItsRun,
     ];
 
     /// The bugs that need a majority of wrong clocks.

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use kvorum_commands::SocketFacts;
 use kvorum_commands::acl::Refusal;
-use kvorum_core::Instant;
+use kvorum_core::{Instant, Node, Output, Reply};
 use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{ErrorCode, Limits, LogIndex, Request, Response};
@@ -31,7 +31,7 @@ use mio::net::TcpStream;
 use crate::admission::{BufferSizes, HANDSHAKE_MAX};
 use crate::auth::{Answer, Users};
 use crate::frontends::{Frontend, Port, Protocol as _};
-use crate::output::{Outbox, OutboxPool};
+use crate::output::{Outbox, OutboxPool, Replies};
 use crate::request::{
     ClientState, ClientView, Freshness, PasswordCheck, Pause, Served, ServerContext, TurnContext,
     is_group_login, refusal_response,
@@ -52,6 +52,9 @@ const INBOX_SLACK_BYTES: usize = 16 << 10;
 
 /// Longer replies are sent at once, while they are in the cache.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
+
+/// Longer replies have left the cache.
+const CACHED_BYTES_MAX: usize = 512 << 10;
 
 /// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_PER_SECOND`
 /// received. A client that trickles bytes must not hold a connection forever.
@@ -440,14 +443,35 @@ impl Connection {
         applied: LogIndex,
         pool: &mut OutboxPool,
     ) {
-        let may_send = self.writable && self.client.round.is_none();
-        let out = &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| may_send));
-        self.frontend.complete(tag, response, item, applied, out);
-        self.usage.sent += out.sent_bytes();
         if let Response::Error { code: ErrorCode::LeaderChanged, .. } = response {
             // Its last write may be lost, so reads must not wait for that index.
             self.client.last_write = LogIndex(0);
         }
+        self.complete_with(applied, pool, |it, out| it.complete(tag, response, item, applied, out));
+    }
+
+    /// Like [`complete`](Connection::complete), for [several](Frontend::complete_all) requests.
+    #[inline]
+    pub fn complete_all(
+        &mut self,
+        replies: (&[Reply], &Output),
+        node: &Node,
+        pool: &mut OutboxPool,
+    ) {
+        self.complete_with(node.applied(), pool, |it, out| it.complete_all(replies, node, out));
+    }
+
+    #[inline(always)]
+    fn complete_with(
+        &mut self,
+        applied: LogIndex,
+        pool: &mut OutboxPool,
+        encode: impl FnOnce(&mut Frontend, &mut Replies<'_>),
+    ) {
+        let may_send = self.writable && self.client.round.is_none();
+        let out = &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| may_send));
+        encode(&mut self.frontend, out);
+        self.usage.sent += out.sent_bytes();
         if std::mem::take(&mut self.client.awaits_unlogged_write) {
             self.client.last_unlogged_write = applied;
         }
@@ -456,6 +480,17 @@ impl Connection {
         }
         if self.frontend.has_failed() {
             self.close_without_replies();
+        }
+    }
+
+    /// Sends long output that is complete, while it is in the CPU cache, so that the next connection
+    /// reuses its buffer. [`deliver`](Connection::deliver) still follows, and handles any error.
+    #[inline]
+    pub fn send_if_long(&mut self, pool: &mut OutboxPool) {
+        if (DEFERRED_BYTES_MAX..CACHED_BYTES_MAX).contains(&self.outbox.len())
+            && self.frontend.is_settled()
+        {
+            self.send(pool);
         }
     }
 

@@ -190,6 +190,7 @@ impl BinaryFrontend {
             version: None,
             is_node_command: is_node_command(command),
             command,
+            is_plain: command.is_plain(),
             is_costly: false,
             may_return_value: command.may_return_value(),
             with_collections: head.with_collections,

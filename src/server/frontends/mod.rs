@@ -19,6 +19,7 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 
 use kvorum_commands::{Mode, Push};
+use kvorum_core::{Node, Output, Reply};
 use kvorum_protocol::resp::Version;
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use kvorum_state::store::Item;
@@ -97,6 +98,22 @@ pub trait Protocol {
         applied: LogIndex,
         out: &mut Replies<'_>,
     );
+
+    /// Completes requests whose answers [are copied](kvorum_core::Answer::is_copied) in `output`.
+    fn complete_all(
+        &mut self,
+        (replies, output): (&[Reply], &Output),
+        node: &Node,
+        out: &mut Replies<'_>,
+    ) {
+        let (members, applied) = (node.members(), node.applied());
+        for Reply { to, answer } in replies {
+            self.complete(to.tag, &output.response(answer, members), None, applied, out);
+            if self.has_failed() {
+                return;
+            }
+        }
+    }
 
     /// Returns the RESP version if the reply under `tag` is the next output, and may be sent in
     /// parts. It is then completed with an empty reply.
@@ -223,6 +240,11 @@ impl Protocol for Frontend {
         out: &mut Replies<'_>,
     ) {
         dispatch!(self, it => it.complete(tag, response, item, applied, out), ());
+    }
+
+    #[inline]
+    fn complete_all(&mut self, replies: (&[Reply], &Output), node: &Node, out: &mut Replies<'_>) {
+        dispatch!(self, it => it.complete_all(replies, node, out), ());
     }
 
     fn accepts_parts(&self, tag: u32) -> Option<Version> {

@@ -296,8 +296,9 @@ impl TextFrontend {
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let lifecycle = Lifecycle::begin_request(turn, client, command_of(request), request);
-        options.is_timed = lifecycle.is_timed;
+        let command = command_of(request);
+        let lifecycle = Lifecycle::begin_request(turn, client, command, request);
+        (options.is_timed, options.is_plain) = (lifecycle.is_timed, command.is_plain());
         if self.watches && matches!(request, Request::Watch(_)) {
             turn.count_refusal(ErrorCode::BadRequest);
             let message = "this connection already has a watch; open one connection per watch";

@@ -10,7 +10,7 @@ mod replies;
 pub use frames::{Fanout, Frames, OpenBuffers};
 pub use memory::{Grant, OutputMemory, Unread, response_bytes_max};
 pub use outbox::{Outbox, OutboxPool, Sent, UnsentReply, free_later};
-pub use replies::Replies;
+pub use replies::{DIRECT_LAST_BYTES_MIN, Replies};
 
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;

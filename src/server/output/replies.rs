@@ -16,7 +16,7 @@ use super::outbox::Pipe;
 const DIRECT_BYTES_MIN: usize = 64 << 10;
 
 /// The threshold for the last request in the input, whose reply needs a system call anyway.
-const DIRECT_LAST_BYTES_MIN: usize = 4 << 10;
+pub const DIRECT_LAST_BYTES_MIN: usize = 4 << 10;
 
 /// Direct sends stop after this many bytes, so that other connections are served.
 const SENT_BYTES_MAX: usize = 1 << 20;

@@ -102,7 +102,9 @@ impl ClientState {
         let emit: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
             &mut |response, item| emit.take().expect("a request has one response")(response, item);
         // The hash belongs to the first argument of the original call.
-        let options = RequestOptions { hash: options.hash.filter(|_| named.is_none()), ..*options };
+        let (hash, is_plain) =
+            if named.is_none() { (options.hash, options.is_plain) } else { (None, false) };
+        let options = RequestOptions { hash, is_plain, ..*options };
         self.execute_authorized(turn, tag, request, &options, emit)
     }
 

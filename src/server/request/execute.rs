@@ -75,6 +75,8 @@ pub struct RequestOptions {
     pub is_node_command: bool,
     /// The command of a call. It is needed only for a command that may block.
     pub command: CommandNumber,
+    /// The command [is plain](CommandNumber::is_plain), so it may be part of a run.
+    pub is_plain: bool,
     /// The call [may take long](CommandNumber::is_costly).
     pub is_costly: bool,
     /// The call [may return a stored value](CommandNumber::may_return_value).
@@ -112,7 +114,10 @@ impl ClientState {
             return outcome;
         }
         if let Request::Write(command) = request
-            && (options.may_return_value || matches!(command.op, Op::Transaction(_)))
+            && match command.op {
+                Op::Call(_) => options.may_return_value,
+                op => matches!(op, Op::Transaction(_)),
+            }
         {
             self.expect_values(turn, &command.op);
         }
@@ -140,7 +145,7 @@ impl ClientState {
     /// Counts the stored values that a pending write returns, as those of a read are counted. The
     /// connection then pauses before their replies can exceed its buffer.
     #[inline(never)]
-    fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
+    pub(super) fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
         // The values of earlier writes are not in the state yet. Those of this one are bounded by
         // its request.
         let largest = self.largest_unapplied_value(turn);
@@ -168,6 +173,10 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Execution {
+        if self.add_to_run(turn, tag, request, options) {
+            return Execution::Waiting;
+        }
+        turn.run = None;
         if turn.has_tiering() && !self.has_values(turn, request, options.command) {
             return Execution::Later;
         }
@@ -197,7 +206,7 @@ impl ClientState {
                     Err(refusal) => self.refused(turn, refusal),
                 }
             }
-            Read::Call(call) if ExportCommand::is_named_by(*call) => {
+            Read::Call(call) if !options.is_plain && ExportCommand::is_named_by(*call) => {
                 match self.await_answered_writes(turn, options.timeout) {
                     Ok(false) => return Execution::Later,
                     Ok(true) => match self.export(turn, tag, *call) {
@@ -213,7 +222,7 @@ impl ClientState {
                     Err(response) => response,
                 }
             }
-            _ if Search::is_needed_for(read) => {
+            _ if !options.is_plain && Search::is_needed_for(read) => {
                 return self.search(turn, tag, read, options, Box::new(|it| emit(it, None)));
             }
             _ => match self.read(turn, tag, read, options) {
@@ -224,7 +233,7 @@ impl ClientState {
                     return Execution::Answered;
                 }
                 Ok(ReadOutcome::Waiting { .. }) => {
-                    if matches!(read, Read::Call(_) | Read::Transaction(_)) {
+                    if !options.is_plain {
                         self.note_if_needs_all_keys(turn, tag, &Request::Read(*read));
                     }
                     return count_pending(turn);
@@ -468,7 +477,7 @@ impl ClientState {
         {
             return Ok(Execution::Later);
         }
-        let options = self.write_options(options);
+        let (request, options) = (options, self.write_options(options));
         let to = self.reply_to(turn, tag, Group::of(command));
         // A write that needs all keys waits while the store is being split: its entry could follow
         // the split, and miss the keys that have moved.
@@ -485,15 +494,14 @@ impl ClientState {
             outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
                 if let WriteOutcome::Waiting(index) = outcome {
                     self.last_write = index;
-                } else if matches!(command.op, Op::Call(_) | Op::Transaction(_)) {
+                } else if !request.is_plain {
                     self.note_if_needs_all_keys(turn, tag, &Request::Write(*command));
                 }
                 self.admission_deadline = None;
-                self.unapplied_value_bytes =
-                    self.unapplied_value_bytes.max(command.op.value_bytes());
-                if !turn.waiters.is_empty() {
-                    let stamp = turn.server.latencies.stamp(Group::Write);
-                    turn.waiters.follow_pushes(turn.now, turn.node, command, stamp);
+                self.note_admitted(turn, command);
+                let is_appended = matches!(outcome, WriteOutcome::Waiting(_));
+                if is_appended && request.is_plain && !request.is_alone {
+                    self.begin_run(turn, request);
                 }
                 return Ok(count_pending(turn));
             }
@@ -510,6 +518,16 @@ impl ClientState {
             }
             refusal => self.refused(turn, refusal),
         })
+    }
+
+    /// Notes the values of an admitted write, and lets blocked commands take those that it pushes.
+    #[inline(always)]
+    pub(super) fn note_admitted(&mut self, turn: &mut TurnContext<'_>, command: &Command<'_>) {
+        self.unapplied_value_bytes = self.unapplied_value_bytes.max(command.op.value_bytes());
+        if !turn.waiters.is_empty() {
+            let stamp = turn.server.latencies.stamp(Group::Write);
+            turn.waiters.follow_pushes(turn.now, turn.node, command, stamp);
+        }
     }
 
     /// Returns the quorum and the timeout of a write.

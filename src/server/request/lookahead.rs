@@ -48,6 +48,12 @@ impl Lookahead {
         self.end = 0;
     }
 
+    /// Returns the next command without taking it.
+    #[inline]
+    pub fn peek(&self) -> Option<&DecodedCommand> {
+        self.commands[..self.end].get(self.next)
+    }
+
     /// Takes the next command.
     #[inline]
     pub fn take(&mut self) -> Option<&DecodedCommand> {

@@ -179,11 +179,17 @@ impl Searches {
         }
     }
 
+    /// Whether any search waits for its barrier.
+    #[inline]
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Starts the search whose barrier a reply confirms. Returns false for any other reply, which
     /// belongs to the client.
     #[inline]
     pub fn start_after_barrier(&mut self, reply: &Reply) -> bool {
-        !self.waiting.is_empty() && self.start(reply)
+        self.has_waiting() && self.start(reply)
     }
 
     #[inline(never)]

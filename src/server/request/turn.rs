@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvorum_commands::{ConnectionState, SocketFacts};
-use kvorum_core::{Node, Now};
+use kvorum_core::{Node, Now, Run};
 use kvorum_replica::blocking::Waiters;
 use kvorum_replica::index_pause::IndexPause;
 use kvorum_replica::watch::Watchers;
@@ -93,6 +93,8 @@ pub struct TurnContext<'a> {
     pub outbox_end: usize,
     /// The script step count at which this turn stops serving.
     pub script_steps_end: u64,
+    /// The run that the connection's next plain commands continue.
+    pub run: Option<Run>,
     /// Blocked commands.
     pub waiters: &'a mut Waiters<Access>,
     /// The replies that wait for the search indexes.
@@ -127,6 +129,7 @@ impl TurnContext<'_> {
             watchers: self.watchers,
             pubsub: self.pubsub,
             scratch: self.scratch,
+            run: None,
             ..*self
         }
     }

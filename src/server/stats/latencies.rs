@@ -95,8 +95,8 @@ pub struct Latencies {
     now: u32,
     /// The start of the current turn; `None` once it is recorded.
     began_at: Option<Instant>,
-    /// The last reply's stamp, and the number of consecutive replies with it.
-    run: (u32, u64),
+    /// By group, the last reply's stamp, and the number of consecutive replies with it.
+    latest: [(u32, u64); Group::ALL.len()],
     /// Requests answered immediately in this turn.
     immediate: [u64; Group::ALL.len()],
     /// Requests of this turn that wait for their reply.
@@ -130,7 +130,7 @@ impl Latencies {
 
     /// Advances the time within a turn, for the replies that follow.
     pub fn advance(&mut self, now: Instant) {
-        self.end_run();
+        (0..Group::ALL.len()).for_each(|group| self.record_latest(group));
         #[allow(clippy::cast_possible_truncation, reason = "stamps wrap around")]
         let micros = (now.0 / 1000) as u32;
         self.now = micros << GROUP_BITS;
@@ -174,18 +174,20 @@ impl Latencies {
     /// Records the reply to a request with this stamp.
     #[inline]
     pub fn complete(&mut self, stamp: u32) {
-        if stamp != self.run.0 {
-            self.end_run();
-            self.run.0 = stamp;
+        let group = (stamp & GROUP_MASK) as usize;
+        if stamp != self.latest[group].0 {
+            self.record_latest(group);
+            self.latest[group].0 = stamp;
         }
-        self.run.1 += 1;
+        self.latest[group].1 += 1;
     }
 
-    fn end_run(&mut self) {
-        let (stamp, count) = std::mem::take(&mut self.run);
+    #[inline]
+    fn record_latest(&mut self, group: usize) {
+        let (stamp, count) = std::mem::take(&mut self.latest[group]);
         if count > 0 {
             let took_us = self.now.wrapping_sub(stamp & !GROUP_MASK) >> GROUP_BITS;
-            self.groups[(stamp & GROUP_MASK) as usize].add(u64::from(took_us), count);
+            self.groups[group].add(u64::from(took_us), count);
         }
     }
 }

@@ -66,3 +66,16 @@ fn number(reply: &str) -> i64 {
     let digits = reply.trim_end().strip_prefix(':');
     digits.and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("{reply} is not an integer"))
 }
+
+#[test]
+fn a_get_counts_as_a_hit_or_a_miss_also_if_it_waits() {
+    let cluster = Cluster::start_with(3, 0, PATIENT);
+    for id in [cluster.leader(), cluster.followers()[0]] {
+        let mut client = Resp::connect(cluster.address(id));
+        assert_eq!(ask(&mut client, "CONFIG RESETSTAT"), "+OK");
+        let replies = client.pipeline(&["GET none", "SET key 1", "GET key", "GET none", "GET key"]);
+        assert_eq!(replies.concat(), "$-1 +OK $1 1 $-1 $1 1 ");
+        let info = ask(&mut client, "INFO stats");
+        assert!(info.contains("keyspace_hits:2 keyspace_misses:2 "), "{info}");
+    }
+}

@@ -1,9 +1,12 @@
 //! Passes the clients' requests to a node, and checks its replies.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use kvorum_core::state::store::tier::Waiter;
-use kvorum_core::{DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome};
+use kvorum_core::{
+    DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, Run, WriteOutcome,
+};
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
 use super::clients::{Operation, key_bytes};
@@ -95,8 +98,10 @@ impl Outcome {
 
 impl World {
     pub fn serve_clients(&mut self, place: Place, node: &mut Node, now: &Now) -> Checked {
-        let serve =
-            |world: &mut World, node: &mut Node, number| world.serve(place, node, now, number);
+        let mut run = None;
+        let serve = |world: &mut World, node: &mut Node, number| {
+            world.serve(place, node, now, number, &mut run)
+        };
         for (number, reply) in self.serve_requests(place, node, serve) {
             let is_whole = !node.replicated().is_midway() || matches!(reply, Outcome::Refused(_));
             self.machines[place].ensure(is_whole, "no read sees a partly applied entry", number)?;
@@ -111,9 +116,15 @@ impl World {
         node: &mut Node,
         now: &Now,
         number: OpNumber,
+        next_run: &mut Option<(u64, Run)>,
     ) -> Served<Outcome> {
         self.test.clients.op_mut(number).members_version = node.raft().membership().version();
         let op = self.test.clients.op(number);
+        // As in the server, a connection's next plain commands continue the run of its write.
+        let is_plain = matches!(op.operation, Operation::Key(_)) && op.quorum.is_none();
+        let connection = op.connection;
+        let run = next_run.take().filter(|it| is_plain && it.0 == connection).map(|it| it.1);
+        let next_run = Cell::from_mut(next_run);
         // As in the server, only a lone write gets a dry run, and its connection then pauses.
         let waiting = self.machines[place].requests.waiting.keys();
         let mut pending = waiting
@@ -133,6 +144,12 @@ impl World {
             if !node.state().fetch(Waiter::Connection(number.into()), &Request::Read(read)) {
                 return Served::Later;
             }
+            if let Some(run) = run
+                && node.shortcuts().read_in_run(&run, (to, None), &read, None).is_some()
+            {
+                next_run.set(Some((connection, run)));
+                return Served::Waiting;
+            }
             Served::of_read(node.read(now, &context, &read, &mut Vec::new()))
         };
         let mut is_dry = false;
@@ -146,9 +163,18 @@ impl World {
                     DryRunOutcome::NeedsEntry => is_dry = false,
                 }
             }
+            if let Some(mut run) = run
+                && let Some(index) = node.shortcuts().write_in_run(&mut run, (to, None), &command)
+            {
+                *last_write = index;
+                next_run.set(Some((connection, run)));
+                return Served::Waiting;
+            }
             let outcome = node.write(now, to, &command, &options);
             if let WriteOutcome::Waiting(index) = outcome {
                 *last_write = index;
+                let run = is_plain.then(|| node.shortcuts().begin_run(now, index, None)).flatten();
+                next_run.set(run.map(|run| (connection, run)));
             }
             Served::of_write(outcome)
         };

@@ -61,6 +61,20 @@ pub(crate) fn check_limits(
     Ok(())
 }
 
+/// Returns how many more bytes of writes pass [`check_limits`], whatever their commands are. They
+/// must also fit into the gauges' windows.
+pub(crate) fn unchecked_bytes(replicated: &ReplicatedState) -> usize {
+    let gauges = replicated.gauges();
+    if !replicated.state.store.limits.is_empty() || replicated.tier_pressure().is_some() {
+        return 0;
+    }
+    let free = gauges.checked().map(|it| gauges.with_build(it)).map(|(gauge, can_evict)| {
+        let end = if can_evict { gauge.margin_end() } else { gauge.max };
+        end.saturating_sub(gauge.projected(gauges.pending_bytes()))
+    });
+    free.min().and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
+}
+
 /// Whether a limit may refuse a write, or the commands of its script, on the applied state.
 #[inline(never)]
 pub(crate) fn may_be_refused(replicated: &ReplicatedState, command: &Command<'_>) -> bool {

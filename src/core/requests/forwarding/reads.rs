@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
+use kvorum_state::store::{KeyHash, Table};
 
 use crate::options::{Options, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Replies, Reply, ReplyTo};
@@ -27,7 +28,7 @@ use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::Forwarding;
 use crate::requests::lookup::{look_up_into, value_bytes};
-use crate::requests::read_queue::OwnedRead;
+use crate::requests::read_queue::{OwnedRead, PREFETCHED_READS, prefetch_reads};
 use crate::requests::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
 use crate::time::{Instant, Now};
 
@@ -143,6 +144,16 @@ impl Reads {
         self.len -= 1;
         self.bytes -= read.read.key_bytes();
         Some(read)
+    }
+
+    /// Prefetches the keys of the reads that [`take_before`](Self::take_before) returns next, and
+    /// returns their hashes.
+    fn prefetch_before(&self, number: u64, table: &Table) -> [Option<KeyHash>; PREFETCHED_READS] {
+        let reads = self.confirmed.range(..number).flat_map(|(_, reads)| reads).map(|it| &it.read);
+        let mut keys = reads.clone().map(OwnedRead::first_key);
+        let hashes = std::array::from_fn(|_| keys.next().flatten().map(|key| table.hash(key)));
+        prefetch_reads(table, reads.zip(hashes));
+        hashes
     }
 
     /// Fails the reads whose deadline is not after `time`, and returns the earliest other one.
@@ -325,9 +336,15 @@ impl Forwarding {
         }
         let steps_end = replicated.steps() + replicated.config.slice_steps;
         let number = self.writes.first_number();
+        let mut hashes = std::array::IntoIter::default();
         while let Some(held) = self.reads.take_before(number) {
+            let hash = hashes.next().flatten();
+            if hashes.len() == 0 {
+                hashes =
+                    self.reads.prefetch_before(number, &replicated.state.store.table).into_iter();
+            }
             let answer =
-                look_up_into(replicated, &held.read.borrow(), held.to, None, &mut out.values);
+                look_up_into(replicated, &held.read.borrow(), held.to, hash, &mut out.values);
             out.replies.push(Reply { to: held.to, answer });
             if replicated.steps() >= steps_end {
                 replicated.applying.pause();

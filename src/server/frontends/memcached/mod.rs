@@ -345,8 +345,10 @@ impl MemcachedFrontend {
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
-        let lifecycle = Lifecycle::begin_request(turn, client, command_of(&request), &request);
+        let command = command_of(&request);
+        let lifecycle = Lifecycle::begin_request(turn, client, command, &request);
         let options = RequestOptions {
+            is_plain: command.is_plain(),
             is_timed: lifecycle.is_timed,
             is_authorized,
             is_alone,

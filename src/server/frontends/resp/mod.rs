@@ -130,19 +130,25 @@ impl Protocol for RespFrontend {
         let mut args = std::mem::take(&mut turn.server.scratch.args);
         let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
+            if self.takes_plain_commands(turn)
+                && let Err(pause) =
+                    self.serve_plain(client, turn, &mut ahead, (input, &mut consumed), out)
+            {
+                break pause;
+            }
             let rest = &input[consumed..];
             let (owed, ready_bytes) = (self.replies.len(), self.replies.ready_bytes());
             if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
                 break pause;
             }
-            if self.decoder.is_at_start() {
+            if self.decoder.is_at_start() && !self.takes_plain_commands(turn) {
                 ahead.decode_and_prefetch(turn, self.state.database(), rest);
             }
-            let (decoded, args, hash, plain) = match ahead.take() {
-                Some(DecodedCommand { args, length, hash, plain, .. }) => {
-                    (Ok(Decoded::Command { consumed: *length }), args, *hash, *plain)
+            let (decoded, args, hash) = match ahead.take() {
+                Some(DecodedCommand { args, length, hash, .. }) => {
+                    (Ok(Decoded::Command { consumed: *length }), args, *hash)
                 }
-                None => (self.decode(rest, &turn.server.limits(), &mut args), &args, None, None),
+                None => (self.decode(rest, &turn.server.limits(), &mut args), &args, None),
             };
             match decoded {
                 Ok(Decoded::NeedMore { at_least }) => break Pause::NeedMore { at_least },
@@ -150,25 +156,14 @@ impl Protocol for RespFrontend {
                 Ok(Decoded::Command { consumed: length }) => {
                     out.is_last = rest.len() == length;
                     self.input_bytes = rest.len();
-                    let (args, start) = (args.of(rest), out.position() + ready_bytes);
-                    // Only a command that the lookahead has decoded can be plain.
-                    let done = plain.and_then(|it| self.plain(client, turn, it, args, hash, out));
-                    let done = done.unwrap_or_else(|| {
-                        let done = self.command(client, turn, args, hash, out);
-                        client.round.inspect(|_| out.hold());
-                        done
-                    });
+                    let (args, start) = (args.of(rest), self.position(out));
+                    let done = self.command(client, turn, args, hash, out);
+                    client.round.inspect(|_| out.hold());
                     match done {
                         Ok(()) => {
                             consumed += length;
-                            let reply_bytes = self.position(out) - start;
-                            let log = &turn.server.control.slow_log;
-                            if self.replies.len() > owed {
-                                self.save_command(log, args);
-                            }
-                            if log.may_be_large(length.max(reply_bytes)) {
-                                self.note_sizes(turn, args, [length, reply_bytes]);
-                            }
+                            let sizes = [length, self.position(out) - start];
+                            self.measure(turn, args, sizes, self.replies.len() > owed);
                         }
                         Err(Pause::Close) => {
                             consumed = input.len();
@@ -232,7 +227,7 @@ impl Protocol for RespFrontend {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn complete(
         &mut self,
         tag: u32,
@@ -242,7 +237,9 @@ impl Protocol for RespFrontend {
         out: &mut Replies<'_>,
     ) {
         let start = self.position(out);
-        self.encode_response(tag, response, item, applied, out);
+        if !self.complete_plain(tag, response, out) {
+            self.encode_response(tag, response, item, applied, out);
+        }
         if self.has_saved_commands() {
             self.note_reply(tag, self.position(out) - start);
         }
@@ -420,6 +417,7 @@ impl RespFrontend {
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
+        turn.run = None;
         if self.exec.is_some() {
             return self.finish_exec(client, turn, args, out);
         }
@@ -592,6 +590,7 @@ impl RespFrontend {
             version,
             dialect,
             is_alone: out.is_last && self.replies.is_empty(),
+            is_plain: command.is_plain(),
             is_costly: command.is_costly(),
             may_return_value: command.may_return_value(),
             ..RequestOptions::default()
@@ -611,7 +610,7 @@ impl RespFrontend {
     }
 
     /// Encodes the response to the request that waits under `tag`.
-    #[inline]
+    #[inline(never)]
     fn encode_response(
         &mut self,
         tag: u32,

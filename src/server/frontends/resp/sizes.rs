@@ -17,6 +17,9 @@ use crate::request::TurnContext;
 const KEPT_COMMANDS: usize = 256;
 const KEPT_BYTES: usize = 16 << 10;
 
+/// Answered commands are dropped after this many replies, and after the last one.
+const DROPPED_TOGETHER: u32 = 64;
+
 /// The waiting commands of a connection whose replies can be large.
 #[derive(Debug, Default)]
 pub struct SavedCommands {
@@ -39,14 +42,27 @@ impl RespFrontend {
         out.position() + self.replies.ready_bytes()
     }
 
-    /// Reports the sizes of the current command and of its immediate reply.
-    #[cold]
-    pub(super) fn note_sizes(
-        &self,
+    /// Takes the sizes of the current command and of its immediate reply. `may_wait` is false if it
+    /// has certainly been answered.
+    #[inline(always)]
+    pub(super) fn measure(
+        &mut self,
         turn: &mut TurnContext<'_>,
         args: Arguments<'_>,
         sizes: [usize; 2],
+        may_wait: bool,
     ) {
+        let log = &turn.server.control.slow_log;
+        if may_wait && log.may_log_reply(self.state.command(), args) {
+            self.save_command(log, args);
+        }
+        if log.may_be_large(sizes[0].max(sizes[1])) {
+            self.note_sizes(turn, args, sizes);
+        }
+    }
+
+    #[cold]
+    fn note_sizes(&self, turn: &mut TurnContext<'_>, args: Arguments<'_>, sizes: [usize; 2]) {
         // The passwords in an unknown command cannot be redacted.
         let command = || Observed::new(args).name().map(|_| SlowCommand::of(args));
         let (log, unix_time_s) = (&mut turn.server.control.slow_log, turn.now.wall_ms / 1000);
@@ -57,10 +73,10 @@ impl RespFrontend {
         }
     }
 
-    /// Saves the current command if it waits for a reply that can be large.
+    /// Saves the current command if it waits for its reply.
     #[inline]
-    pub(super) fn save_command(&mut self, log: &SlowLog, args: Arguments<'_>) {
-        if log.may_log_reply(self.state.command(), args) && self.replies.newest() == Some(None) {
+    fn save_command(&mut self, log: &SlowLog, args: Arguments<'_>) {
+        if self.replies.newest() == Some(None) {
             let (saved, tag) = (&mut self.saved, self.replies.next_tag().wrapping_sub(1));
             let start = saved.bytes.len();
             SlowCommand::save(args, &mut saved.bytes);
@@ -85,8 +101,19 @@ impl RespFrontend {
         !self.saved.commands.is_empty()
     }
 
-    /// Records the size of the reply under `tag`, and drops the commands that are answered.
+    /// Records the size of the reply under `tag`. Now and then, drops the answered commands.
+    #[inline(always)]
     pub(super) fn note_reply(&mut self, tag: u32, bytes: usize) {
+        if bytes >= self.saved.reply_bytes_min
+            || self.replies.is_empty()
+            || tag.is_multiple_of(DROPPED_TOGETHER)
+        {
+            self.note_and_drop(tag, bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn note_and_drop(&mut self, tag: u32, bytes: usize) {
         if bytes >= self.saved.reply_bytes_min.max(1)
             && let Some(command) = self.saved_command(tag)
         {

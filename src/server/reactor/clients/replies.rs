@@ -19,7 +19,20 @@ impl Clients {
         on_health_check: impl Fn(&Node, &Reply),
     ) {
         let (Replica { node, out, waiters, .. }, mut text) = (replica, Vec::new());
-        for reply in &out.replies {
+        let may_group =
+            !DocumentWalk::is_needed(node.store()) && !self.server.searches.has_waiting();
+        let mut rest = &out.replies[..];
+        while let [reply, later @ ..] = rest {
+            let is_grouped =
+                |it: &&Reply| it.to.connection == reply.to.connection && it.answer.is_copied();
+            if may_group && matches!(Origin::of(reply.to), Origin::Client(_)) && is_grouped(&reply)
+            {
+                let (group, later) = rest.split_at(1 + later.iter().take_while(is_grouped).count());
+                self.on_client_replies(group, out, node);
+                rest = later;
+                continue;
+            }
+            rest = later;
             let has_succeeded = || !matches!(reply.answer, Answer::Refused(_));
             match Origin::of(reply.to) {
                 Origin::Client(_) => self.on_client_reply(reply, out, node, &mut text),
@@ -41,7 +54,18 @@ impl Clients {
         }
     }
 
-    /// Encodes a reply for its connection. `text` is a buffer for error messages.
+    /// Encodes consecutive replies of one connection, whose answers are copied.
+    #[inline]
+    fn on_client_replies(&mut self, replies: &[Reply], out: &Output, node: &Node) {
+        let Some(connection) = self.connections.mark_dirty(replies[0].to.connection) else {
+            return;
+        };
+        replies.iter().for_each(|reply| self.server.latencies.complete(reply.to.stamp));
+        connection.complete_all((replies, out), node, &mut self.pool);
+        connection.send_if_long(&mut self.pool);
+    }
+
+    /// Encodes any reply for its connection. `text` is a buffer for error messages.
     #[inline]
     fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
         if DocumentWalk::is_needed(node.store()) && self.holds_reply(reply, out, node) {
@@ -70,6 +94,7 @@ impl Clients {
         }
         let item = out.values.item(&reply.answer);
         connection.complete(reply.to.tag, &response, item, node.applied(), &mut self.pool);
+        connection.send_if_long(&mut self.pool);
     }
 
     /// Records the log indexes of forwarded writes, and of those submitted after a dry run.

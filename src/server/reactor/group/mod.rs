@@ -334,6 +334,7 @@ impl RaftGroup {
             pubsub,
             outbox_end: usize::MAX,
             script_steps_end: u64::MAX,
+            run: None,
             scratch: &mut self.scratch,
         }
     }
