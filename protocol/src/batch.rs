@@ -274,7 +274,10 @@ impl BatchBuilder {
         }
         let encoded = u32::try_from(length).expect("bounded by BATCH_BYTES_MAX");
         self.bytes.extend_from_slice(&encoded.to_le_bytes());
-        command.encode_with(|bytes| self.bytes.extend_from_slice(bytes));
+        command.encode_with(
+            #[inline(always)]
+            |bytes| self.bytes.extend_from_slice(bytes),
+        );
         let index = LogIndex(self.first_index.0 + u64::from(self.count));
         self.count += 1;
         index

@@ -165,7 +165,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Whether it is no refusal, and all its bytes are copied.
+    /// Whether the request has succeeded, and the answer shares nothing with the store.
     #[inline(always)]
     #[must_use]
     pub fn is_copied(&self) -> bool {

@@ -216,7 +216,8 @@ impl Refusal {
             }
             Refusal::DocumentTooLarge(DocumentBound::FreeMemory) => {
                 "the document needs more memory for its index than the leader has for one \
-                 document, not applied; split the document, or index fewer of its fields"
+                 document, not applied; split the document, index fewer of its fields, or add \
+                 memory"
             }
             Refusal::DiskFull => {
                 "the disk is full, not applied; reads still work; start any voter that is down, or \

@@ -5,7 +5,7 @@ use kvorum_core::{
     Run, WriteOutcome,
 };
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{Command, LogIndex, Lsn, Op, Read, Request};
+use kvorum_protocol::{Command, LogIndex, Lsn, Op, Read, Request, Response};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -34,6 +34,14 @@ struct Server {
     declined: usize,
 }
 
+/// Describes a response. All values consist of one repeated byte.
+fn summary(response: &Response<'_>) -> String {
+    match response {
+        Response::Value { version, value } => format!("{} bytes of entry {version}", value.len()),
+        other => format!("{other:?}"),
+    }
+}
+
 impl Driver for Server {
     fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
         (&mut self.node, &self.now, &mut self.out)
@@ -41,8 +49,8 @@ impl Driver for Server {
 
     fn on_polled(&mut self) {
         for reply in &self.out.replies {
-            let response = format!("{:?}", self.out.response(&reply.answer, self.node.members()));
-            self.trace.push(format!("{} {} {response:.90}", reply.to.tag, response.len()));
+            let response = self.out.response(&reply.answer, self.node.members());
+            self.trace.push(format!("{} {}", reply.to.tag, summary(&response)));
         }
     }
 
@@ -81,7 +89,7 @@ impl Server {
                     self.last_write = index;
                     *run = self
                         .uses_runs
-                        .then(|| node.shortcuts().begin_run(&self.now, index, None))
+                        .then(|| node.shortcuts().begin_run(&self.now, index, [None; 2]))
                         .flatten();
                 }
                 format!("{outcome:?}")
@@ -90,7 +98,8 @@ impl Server {
                 let context = ReadContext { to, after: self.last_write, hash: None, options };
                 match node.read(&self.now, &context, read, &mut Vec::new()) {
                     Ok(ReadOutcome::Waiting { value_bytes }) => value_bytes.to_string(),
-                    outcome => format!("{outcome:?}").len().to_string(),
+                    Ok(ReadOutcome::Ready(response, _)) => summary(&response),
+                    outcome => format!("{outcome:?}"),
                 }
             }
             _ => unreachable!(),

@@ -349,14 +349,31 @@ fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
     let mut slot = slot(head);
     loop {
         let (known, number, row) = INDEX[slot]?;
-        // Among the characters of command names, only letters have both bits 5 and 6.
-        if known == head | (known & (known >> 1) & CASE_BITS)
+        if are_same_letters(known, head)
             && row.name.len() == name.len()
-            && (name.len() <= HEAD_BYTES || row.name.as_bytes().eq_ignore_ascii_case(name))
+            && (name.len() <= HEAD_BYTES || have_same_tail(row.name.as_bytes(), name))
         {
             return Some((number, row));
         }
         slot = (slot + 1) % SLOTS;
+    }
+}
+
+/// Compares eight bytes of a command's name with those that a client has sent, in any case.
+#[inline(always)]
+fn are_same_letters(known: u64, sent: u64) -> bool {
+    // Among the characters of command names, only letters have both bits 5 and 6.
+    known == sent | (known & (known >> 1) & CASE_BITS)
+}
+
+/// Compares two names of the same length, which have the same [`head`].
+#[inline]
+fn have_same_tail(known: &[u8], sent: &[u8]) -> bool {
+    match known.last_chunk().zip(sent.last_chunk()).filter(|_| known.len() <= 2 * HEAD_BYTES) {
+        Some((one, other)) => {
+            are_same_letters(u64::from_le_bytes(*one), u64::from_le_bytes(*other))
+        }
+        None => known.eq_ignore_ascii_case(sent),
     }
 }
 

@@ -24,12 +24,17 @@ impl Node {
 pub struct Shortcuts<'a>(&'a mut Node);
 
 impl Shortcuts<'_> {
-    /// Begins a [`Run`] with the entry `first`, a plain write that was just admitted. `read_quorum`
-    /// is the connection's R. Returns `None` if each command needs checks of its own.
+    /// Begins a [`Run`] with the entry `first`, a plain write that was just admitted. `quorums`
+    /// are the connection's W and R. Returns `None` if each command needs checks of its own.
     #[inline]
-    pub fn begin_run(self, now: &Now, first: LogIndex, read_quorum: Option<Quorum>) -> Option<Run> {
+    pub fn begin_run(
+        self,
+        now: &Now,
+        first: LogIndex,
+        quorums: [Option<Quorum>; 2],
+    ) -> Option<Run> {
         let Node { requests, replicated, shards, .. } = self.0;
-        requests.begin_run(replicated, shards, now, (first, read_quorum))
+        requests.begin_run(replicated, shards, now, (first, quorums))
     }
 
     /// Like [`Node::write`], for a plain write with the user and the W of the run's first. `to` has

@@ -323,7 +323,7 @@ impl AdmissionState {
             reclaimable_bytes: [
                 store.databases.flushed.size(Size::Data),
                 store.stray_bytes() as u64,
-                Indexing::of(store).deleted_bytes(),
+                Indexing::of(store).deleted_bytes() + Indexing::of(store).shortened_bytes(),
             ],
             first_forwarded,
             has_full_queue,

@@ -284,7 +284,7 @@ impl PendingReads {
         Some(read)
     }
 
-    /// Prefetches the first reads, and returns how many follow the very first.
+    /// Prefetches the next reads. Returns their number, without the one that is taken now.
     #[inline(never)]
     fn prefetch(&mut self, table: &Table) -> usize {
         let first = self.ordered.iter().take(PREFETCHED_READS);

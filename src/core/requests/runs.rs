@@ -39,7 +39,7 @@ pub struct Run {
     now: Instant,
     /// The deadline of a command without a timeout of its own.
     deadline: Instant,
-    /// Whether the connection's R is a majority. Other reads are no part of a run.
+    /// Whether the connection's R is a majority. A read with another R ends the run.
     takes_reads: bool,
     /// The confirmation that its reads need. The only voter needs none.
     condition: Option<Condition>,
@@ -66,16 +66,18 @@ impl Requests {
         replicated: &ReplicatedState,
         shards: &Shards,
         now: &Now,
-        (first, read_quorum): (LogIndex, Option<Quorum>),
+        (first, [write_quorum, read_quorum]): (LogIndex, [Option<Quorum>; 2]),
     ) -> Option<Run> {
         let (raft, store) = (&replicated.raft, &replicated.state.store);
         // With any of these, the verdict depends on the command.
-        let checks_each = self.admission.may_pause(replicated)
+        let checks_each = write_quorum.unwrap_or(replicated.config.write_quorum)
+            != Quorum::Majority
+            || self.admission.may_pause(replicated)
             || shards.checks_slots(replicated)
             || replicated.versions().missing(|| NEWEST).is_some()
             || Indexing::of(store).is_active()
             || replicated.is_loading();
-        if checks_each || !self.writes.ends_with_majority_write(first) {
+        if checks_each {
             return None;
         }
         let budget = write_capacity_bytes(replicated).min(unchecked_bytes(replicated));

@@ -110,11 +110,6 @@ impl PendingWrites {
         push_last(queue, write);
     }
 
-    /// Whether the newest write has this index, and waits for whatever the majority is.
-    pub fn ends_with_majority_write(&self, index: LogIndex) -> bool {
-        self.common.back().is_some_and(|write| write.index == index && write.voters.is_none())
-    }
-
     /// Returns the connection of the last write that waits for a majority, if it follows `index`.
     pub fn last_connection_after(&self, index: LogIndex) -> Option<u64> {
         self.common.back().filter(|write| write.index > index).map(|write| write.to.connection)

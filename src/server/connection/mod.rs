@@ -53,7 +53,7 @@ const INBOX_SLACK_BYTES: usize = 16 << 10;
 /// Longer replies are sent at once, while they are in the cache.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
-/// Longer replies have left the cache.
+/// Longer output does not fit into the CPU cache, so sending it early saves nothing.
 const CACHED_BYTES_MAX: usize = 512 << 10;
 
 /// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_PER_SECOND`

@@ -1,7 +1,7 @@
 //! Passes the plain commands that follow a connection's write to the core as a [`Run`].
 //!
-//! They skip the checks of [`execute`](ClientState::execute), none of which applies to a plain
-//! command that follows an admitted write. Any other request ends the run.
+//! Their permissions are still checked. The other checks of [`execute`](ClientState::execute) do
+//! not apply to a plain command that follows an admitted write. Any other request ends the run.
 //!
 //! [`Run`]: kvorum_core::Run
 
@@ -19,7 +19,8 @@ impl ClientState {
     #[inline(never)]
     pub(super) fn begin_run(&mut self, turn: &mut TurnContext<'_>, options: &RequestOptions) {
         if options.level.is_none() && !turn.has_tiering() && !self.access.is_group {
-            turn.run = turn.node.shortcuts().begin_run(turn.now, self.last_write, self.read_quorum);
+            let quorums = [self.write_quorum, self.read_quorum];
+            turn.run = turn.node.shortcuts().begin_run(turn.now, self.last_write, quorums);
         }
     }
 

@@ -79,3 +79,15 @@ fn a_get_counts_as_a_hit_or_a_miss_also_if_it_waits() {
         assert!(info.contains("keyspace_hits:2 keyspace_misses:2 "), "{info}");
     }
 }
+
+#[test]
+fn a_set_keeps_its_write_quorum_after_a_write_that_needs_a_majority() {
+    let flags = ["--write-quorum=1", "--quorum-timeout-ms=1000", "--election-timeout-ms=5000"];
+    let cluster = Cluster::start_with(3, 0, &flags);
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    assert_eq!(ask(&mut client, "INCR started"), ":1");
+    cluster.followers().into_iter().for_each(|id| cluster.pause(id));
+    let replies = client.pipeline(&["DEL a", "SET b 1"]);
+    assert!(replies[0].contains("may still be applied"), "{}", replies[0]);
+    assert_eq!(replies[1], "+OK ");
+}

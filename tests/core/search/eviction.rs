@@ -337,8 +337,25 @@ fn writes_get_the_index_memory_of_deleted_or_shortened_documents() {
         }
         cache.settle();
         assert_eq!(cache.keys(0), kept + 6, "{evict:?} {change}");
-        assert_eq!(Indexing::of(cache.node.store()).deleted_bytes(), 0);
+        assert_eq!(Indexing::of(cache.node.store()).shortened_bytes(), 0);
     }
+}
+
+#[test]
+fn the_loss_of_a_field_that_is_not_indexed_does_not_raise_the_limit() {
+    let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
+    cache.write(0, CREATE);
+    cache.store_documents(0..220);
+    let add = "redis.call('HSET', key, 'raw', string.rep('x', 3000))";
+    cache.write(0, &format!("EVAL `for key = 0, 219 do {add} end` 0"));
+    cache.settle();
+    cache.write(0, "EVAL `for key = 0, 219 do redis.call('HDEL', key, 'raw') end` 0");
+    assert!(Indexing::of(cache.node.store()).shortened_bytes() > LIMIT as u64 / 4);
+    for key in 0..30 {
+        cache.append(0, &format!("SETRANGE new{key} 200000 x"));
+    }
+    cache.run_until_idle();
+    assert!((LIMIT..LIMIT / 16 * 17).contains(&cache.bytes()), "{}", cache.bytes());
 }
 
 #[test]

@@ -173,7 +173,8 @@ impl World {
             let outcome = node.write(now, to, &command, &options);
             if let WriteOutcome::Waiting(index) = outcome {
                 *last_write = index;
-                let run = is_plain.then(|| node.shortcuts().begin_run(now, index, None)).flatten();
+                let run =
+                    is_plain.then(|| node.shortcuts().begin_run(now, index, [None; 2])).flatten();
                 next_run.set(run.map(|run| (connection, run)));
             }
             Served::of_write(outcome)

@@ -10,7 +10,7 @@
 use kvorum_commands::{DatabaseLimit, MemoryNeed, has_database};
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::NEWEST;
-use kvorum_protocol::{Command, NodeId, Request};
+use kvorum_protocol::{Command, NodeId, Op, Request};
 use kvorum_state::store::Size;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Pressure, Tier};
@@ -124,6 +124,13 @@ fn check_gauge(
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
     let fits = with_build.fits(can_evict, pending, bytes);
+    if gauges.indexing().shortened_bytes() > gauge.estimated_bytes_max()
+        && resource != Resource::Disk
+    {
+        // Only a command can store more than its size.
+        let may_exceed = !fits || matches!(command.op, Op::Call(_) | Op::Transaction(_));
+        Delay::Freeing.wait_if(may_exceed && need_of(replicated, command) > MemoryNeed::Reserve)?;
+    }
     if fits { Ok(()) } else { check_at_limit(replicated, gauge, can_evict, command) }
 }
 

@@ -223,10 +223,15 @@ impl ReplicatedState {
         let (gauges, IndexBuilds { stage, logged_bytes, .. }) = (self.gauges(), &self.index_builds);
         let bytes = gauges.indexing().bytes();
         let former = logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
-        // A full log keeps its space for deletions. Each restart would let a paused index grow.
+        // The size of an index that a limit has paused is not what it needs. It would also grow
+        // with each restart.
+        let is_cut_short = || {
+            gauges.exceeded_limit().is_some() && gauges.indexing().statuses().any(|it| it.is_paused)
+        };
+        // A full log keeps its space for deletions.
         if *stage == Stage::Loaded
             && bytes.abs_diff(former) > RECORDED_CHANGE_BYTES_MIN.max(former / RECORDED_PART)
-            && (bytes < former || !gauges.indexing().statuses().any(|it| it.is_paused))
+            && !is_cut_short()
             && !self.raft.is_transferring()
             && !self.raft.log().capacity().is_last()
         {

@@ -138,6 +138,13 @@ impl Gauge {
         })
     }
 
+    /// Returns how much memory may count as free by an estimate that can be too high. A write that
+    /// could depend on more waits until it is freed.
+    #[inline]
+    fn estimated_bytes_max(self) -> u64 {
+        self.margin() / 4
+    }
+
     /// Returns the use from which writers wait for eviction.
     #[inline]
     fn margin_end(self) -> u64 {
@@ -220,7 +227,8 @@ impl Gauges<'_> {
             Resource::Floor => flushed.size(Size::Data),
             Resource::Disk => return gauge,
         };
-        let freed = freed + Indexing::of(store).deleted_bytes();
+        let shortened = Indexing::of(store).shortened_bytes().min(gauge.estimated_bytes_max());
+        let freed = freed + Indexing::of(store).deleted_bytes() + shortened;
         Gauge { used: gauge.used.saturating_sub(freed), ..gauge }
     }
 

@@ -162,8 +162,13 @@ impl Protocol for RespFrontend {
                     match done {
                         Ok(()) => {
                             consumed += length;
-                            let sizes = [length, self.position(out) - start];
-                            self.measure(turn, args, sizes, self.replies.len() > owed);
+                            let (sent, reply_bytes) = (&rest[..length], self.position(out) - start);
+                            self.measure(
+                                turn,
+                                (args, sent),
+                                reply_bytes,
+                                self.replies.len() > owed,
+                            );
                         }
                         Err(Pause::Close) => {
                             consumed = input.len();

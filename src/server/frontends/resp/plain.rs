@@ -60,7 +60,7 @@ impl RespFrontend {
             else {
                 break Ok(());
             };
-            let (args, length, later) = (args.of(rest), *length, &rest[*length..]);
+            let (args, (sent, later)) = (args.of(rest), rest.split_at(*length));
             out.is_last = later.is_empty();
             let start = out.position() + ready_bytes;
             let context = (&mut is_current, &mut lists);
@@ -68,8 +68,8 @@ impl RespFrontend {
                 break Ok(());
             };
             if done.is_ok() {
-                let sizes = [length, self.position(out) - start];
-                self.measure(turn, args, sizes, self.replies.len() > owed);
+                let reply_bytes = self.position(out) - start;
+                self.measure(turn, (args, sent), reply_bytes, self.replies.len() > owed);
                 rest = later;
             }
             ahead.take();
@@ -180,8 +180,8 @@ impl RespFrontend {
         self.replies.settle_command(Execution::Waiting, shape, self.state.command())
     }
 
-    /// Encodes the response to a plain command, if it is the next output and needs no more than
-    /// that. Returns whether it has.
+    /// Encodes the response to a plain command, if it is the next output, is short and is not an
+    /// error. Returns whether it has.
     #[inline(always)]
     pub(super) fn complete_plain(
         &mut self,

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use kvorum_commands::{LogKind, Observed, SlowCommand, SlowLog};
-use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::Limits;
+use kvorum_protocol::resp::{Args, Arguments, Decoded, Decoder};
 
 use super::RespFrontend;
 use crate::clock;
@@ -17,14 +18,17 @@ use crate::request::TurnContext;
 const KEPT_COMMANDS: usize = 256;
 const KEPT_BYTES: usize = 16 << 10;
 
-/// Answered commands are dropped after this many replies, and after the last one.
-const DROPPED_TOGETHER: u32 = 64;
+/// A command up to this length is copied as it was sent, which is faster than saving its arguments.
+const COPIED_BYTES_MAX: usize = 256;
+
+/// Answered commands are dropped once the saved ones outnumber the pending replies by this many.
+const DROPPED_TOGETHER: usize = 64;
 
 /// The waiting commands of a connection whose replies can be large.
 #[derive(Debug, Default)]
 pub struct SavedCommands {
-    /// The tag of each command and its length in `bytes`, the oldest first.
-    commands: VecDeque<(u32, usize)>,
+    /// The tag of each command, its length in `bytes` and whether it is copied, the oldest first.
+    commands: VecDeque<(u32, usize, bool)>,
     /// The commands, from `start` on.
     bytes: Vec<u8>,
     start: usize,
@@ -42,22 +46,22 @@ impl RespFrontend {
         out.position() + self.replies.ready_bytes()
     }
 
-    /// Takes the sizes of the current command and of its immediate reply. `may_wait` is false if it
-    /// has certainly been answered.
+    /// Takes the current command as it was `sent`, and the size of its immediate reply. `may_wait`
+    /// is false if it has certainly been answered.
     #[inline(always)]
     pub(super) fn measure(
         &mut self,
         turn: &mut TurnContext<'_>,
-        args: Arguments<'_>,
-        sizes: [usize; 2],
+        (args, sent): (Arguments<'_>, &[u8]),
+        reply_bytes: usize,
         may_wait: bool,
     ) {
         let log = &turn.server.control.slow_log;
         if may_wait && log.may_log_reply(self.state.command(), args) {
-            self.save_command(log, args);
+            self.save_command(log, args, sent);
         }
-        if log.may_be_large(sizes[0].max(sizes[1])) {
-            self.note_sizes(turn, args, sizes);
+        if log.may_be_large(sent.len().max(reply_bytes)) {
+            self.note_sizes(turn, args, [sent.len(), reply_bytes]);
         }
     }
 
@@ -75,12 +79,15 @@ impl RespFrontend {
 
     /// Saves the current command if it waits for its reply.
     #[inline]
-    fn save_command(&mut self, log: &SlowLog, args: Arguments<'_>) {
+    fn save_command(&mut self, log: &SlowLog, args: Arguments<'_>, sent: &[u8]) {
         if self.replies.newest() == Some(None) {
             let (saved, tag) = (&mut self.saved, self.replies.next_tag().wrapping_sub(1));
-            let start = saved.bytes.len();
-            SlowCommand::save(args, &mut saved.bytes);
-            saved.commands.push_back((tag, saved.bytes.len() - start));
+            let (start, is_copied) = (saved.bytes.len(), sent.len() <= COPIED_BYTES_MAX);
+            match is_copied {
+                true => saved.bytes.extend_from_slice(sent),
+                false => SlowCommand::save(args, &mut saved.bytes),
+            }
+            saved.commands.push_back((tag, saved.bytes.len() - start, is_copied));
             saved.reply_bytes_min = log.reply_bytes_min();
         }
     }
@@ -89,10 +96,16 @@ impl RespFrontend {
     #[cold]
     pub fn saved_command(&self, tag: u32) -> Option<SlowCommand> {
         let mut end = self.saved.start;
-        self.saved.commands.iter().find_map(|&(own, length)| {
+        let &(_, length, is_copied) = self.saved.commands.iter().find(|(own, length, _)| {
             end += length;
-            (own == tag).then(|| SlowCommand::of_saved(&self.saved.bytes[end - length..end]))
-        })
+            *own == tag
+        })?;
+        let (bytes, mut args) = (&self.saved.bytes[end - length..end], Args::new());
+        if !is_copied {
+            return Some(SlowCommand::of_saved(bytes));
+        }
+        let decoded = Decoder::default().decode(bytes, &Limits::MAX, &mut args);
+        matches!(decoded, Ok(Decoded::Command { .. })).then(|| SlowCommand::of(args.of(bytes)))
     }
 
     /// Whether any command is saved.
@@ -101,12 +114,12 @@ impl RespFrontend {
         !self.saved.commands.is_empty()
     }
 
-    /// Records the size of the reply under `tag`. Now and then, drops the answered commands.
+    /// Records the size of the reply under `tag`. Drops the answered commands in groups.
     #[inline(always)]
     pub(super) fn note_reply(&mut self, tag: u32, bytes: usize) {
         if bytes >= self.saved.reply_bytes_min
             || self.replies.is_empty()
-            || tag.is_multiple_of(DROPPED_TOGETHER)
+            || self.saved.commands.len() >= self.replies.len() + DROPPED_TOGETHER
         {
             self.note_and_drop(tag, bytes);
         }
@@ -120,7 +133,7 @@ impl RespFrontend {
             self.saved.large.push((command, bytes));
         }
         let SavedCommands { commands, bytes, start, .. } = &mut self.saved;
-        while let Some((_, length)) = commands.pop_front_if(|it| !self.replies.contains(it.0)) {
+        while let Some((_, length, _)) = commands.pop_front_if(|it| !self.replies.contains(it.0)) {
             *start += length;
         }
         if *start > bytes.len() / 2 {

@@ -158,8 +158,8 @@ impl Clients {
         self.schedule(id, next, replica);
     }
 
-    /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
-    /// together with the replies, and precede them.
+    /// Notifies subscribers and tracking clients of applied entries. These pushes precede
+    /// the replies on their connections.
     pub fn notify_before_replies(&mut self, now: &Now, replica: &mut Replica) {
         collect_script_calls(now, &mut replica.node, &mut self.server, &mut self.pubsub);
         if self.pubsub.is_idle() {

@@ -328,10 +328,18 @@ impl<'a> Indexing<'a> {
         self.0.map_or(0, |it| it.bytes as u64)
     }
 
-    /// Estimates the memory that the indexes have yet to free for deleted or shortened documents.
+    /// Estimates the memory that the indexes have yet to free for deleted documents.
     #[must_use]
     pub fn deleted_bytes(self) -> u64 {
-        self.maintained().map(Maintained::deleted_bytes).sum()
+        self.maintained().filter(|it| it.has_deletions()).map(Maintained::deleted_bytes).sum()
+    }
+
+    /// Estimates the memory that the indexes have yet to free for shortened documents. It is too
+    /// high if they have lost fields that are not indexed.
+    #[inline]
+    #[must_use]
+    pub fn shortened_bytes(self) -> u64 {
+        self.maintained().map(Maintained::shortened_bytes).sum()
     }
 
     /// Whether a search index has yet to read a write or a deletion.

@@ -256,14 +256,16 @@ impl Maintained {
         !self.pending.deleted.is_empty()
     }
 
-    /// Estimates the memory that the deleted documents and parts of documents still take.
+    /// Estimates the memory that the deleted documents still take.
     pub(super) fn deleted_bytes(&self) -> u64 {
+        self.index.bytes_for_weight(self.deleted_weight)
+    }
+
+    /// See [`Indexing::shortened_bytes`](super::Indexing::shortened_bytes).
+    pub(super) fn shortened_bytes(&self) -> u64 {
         // No write may wait for a cold document, because its disk may hang.
-        let shortened = if self.is_waiting { 0 } else { self.shortened_weight };
-        match shortened + if self.has_deletions() { self.deleted_weight } else { 0 } {
-            0 => 0,
-            weight => self.index.bytes_for_weight(weight),
-        }
+        let counts = self.shortened_weight > 0 && !self.is_waiting;
+        if counts { self.index.bytes_for_weight(self.shortened_weight) } else { 0 }
     }
 
     /// Whether written or deleted keys remain to be read.
