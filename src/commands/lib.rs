@@ -69,7 +69,7 @@ pub use admin::publish::is_subscription;
 pub use admin::records::Record;
 pub use classify::blocking::{Pop, blocking_of, each_push};
 pub use classify::each_read_key;
-pub use classify::memory::{Frees, MemoryNeed, frees, has_database};
+pub use classify::memory::{Frees, MemoryNeed, frees, has_database, may_store_more};
 pub use classify::observed::{AuditClass, Observed, would_log_password};
 pub use classify::read_only::{
     FOLLOWED_PREFIX, conflicts_with_import, is_write_command, may_begin_import,

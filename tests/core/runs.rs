@@ -161,7 +161,7 @@ fn a_run_changes_no_verdict_and_no_reply() {
     for (limit, verdict) in [
         (Limit::BatchSize, "3 records"),
         (Limit::Memory(Evict::None), "Refused(MemoryLimit)"),
-        (Limit::Memory(Evict::Lru), "Later(Eviction)"),
+        (Limit::Memory(Evict::Lru), "Later(LogDisk)"),
         (Limit::Log, "Later(LogDisk)"),
     ] {
         for seed in 0..3 {

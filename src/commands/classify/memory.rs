@@ -5,6 +5,7 @@ use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::{Args, Arguments};
 
+use crate::connection::CommandNumber;
 use crate::data::search::has_index;
 use crate::data::shrinking::shortens_keys;
 use crate::keyspace::Keyspace;
@@ -25,6 +26,19 @@ pub enum MemoryNeed {
     Script,
     /// The write is rejected while the memory is full.
     Always,
+}
+
+/// Whether a write can store many times its own size, judged by the names of its commands.
+#[must_use]
+pub fn may_store_more(op: &Op<'_>) -> bool {
+    super::any_call_of(op, |call| {
+        let number = CommandNumber::of_call(call);
+        number.row().is_some_and(|row| {
+            !number.is_plain()
+                || matches!(row.about.group, "array" | "bf" | "bitmap" | "hyperloglog")
+                || matches!(row.name, "restore" | "setrange")
+        })
+    })
 }
 
 impl MemoryNeed {

@@ -483,7 +483,7 @@ impl Connection {
         }
     }
 
-    /// Sends long output that is complete, while it is in the CPU cache, so that the next connection
+    /// Sends long, complete output while it is in the CPU cache, so that the next connection
     /// reuses its buffer. [`deliver`](Connection::deliver) still follows, and handles any error.
     #[inline]
     pub fn send_if_long(&mut self, pool: &mut OutboxPool) {

@@ -76,7 +76,7 @@ fn a_get_counts_as_a_hit_or_a_miss_also_if_it_waits() {
         let replies = client.pipeline(&["GET none", "SET key 1", "GET key", "GET none", "GET key"]);
         assert_eq!(replies.concat(), "$-1 +OK $1 1 $-1 $1 1 ");
         let info = ask(&mut client, "INFO stats");
-        assert!(info.contains("keyspace_hits:2 keyspace_misses:2 "), "{info}");
+        assert!(info.contains("keyspace_hits:2\r\nkeyspace_misses:2\r\n"), "{info}");
     }
 }
 

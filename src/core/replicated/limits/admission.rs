@@ -7,10 +7,10 @@
 //! A command may store much more than its encoded size. That is caught where it is applied
 //! (`state/apply/limits.rs`), with the limits that the leader records in each batch.
 
-use kvorum_commands::{DatabaseLimit, MemoryNeed, has_database};
+use kvorum_commands::{DatabaseLimit, MemoryNeed, has_database, may_store_more};
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::NEWEST;
-use kvorum_protocol::{Command, NodeId, Op, Request};
+use kvorum_protocol::{Command, NodeId, Request};
 use kvorum_state::store::Size;
 use kvorum_state::store::search::Indexing;
 use kvorum_state::store::tier::{Pressure, Tier};
@@ -127,8 +127,7 @@ fn check_gauge(
     if gauges.indexing().shortened_bytes() > gauge.estimated_bytes_max()
         && resource != Resource::Disk
     {
-        // Only a command can store more than its size.
-        let may_exceed = !fits || matches!(command.op, Op::Call(_) | Op::Transaction(_));
+        let may_exceed = !fits || may_store_more(&command.op);
         Delay::Freeing.wait_if(may_exceed && need_of(replicated, command) > MemoryNeed::Reserve)?;
     }
     if fits { Ok(()) } else { check_at_limit(replicated, gauge, can_evict, command) }
