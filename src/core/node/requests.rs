@@ -80,7 +80,9 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn may_refuse(&self, command: &Command<'_>) -> bool {
-        self.replicated.gauges().are_checked() && may_be_refused(&self.replicated, command)
+        let forwarded_bytes = self.requests.forwarding.forwarded_bytes() as u64;
+        self.replicated.gauges().are_checked()
+            && may_be_refused(&self.replicated, command, forwarded_bytes)
             || matches!(command.op, Op::Call(_) | Op::Transaction(_))
                 && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
                 && self.replicated.document_limit().0.may_refuse(&command.op)

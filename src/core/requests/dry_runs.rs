@@ -128,7 +128,7 @@ fn evaluate(
         || shards.checks_slots(replicated) && !shards.is_serving(replicated)
         || version != NEWEST && cluster_version_of(&command.op) > version
         || to.is_some() && !replicated.raft.has_current_time()
-        || may_be_refused(replicated, command)
+        || may_be_refused(replicated, command, 0)
         || may_be_refused_by_leader(replicated, command);
     if needs_entry {
         return None;

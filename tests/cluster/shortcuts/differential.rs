@@ -222,6 +222,22 @@ mod long {
     }
 
     #[test]
+    fn a_write_gets_the_memory_that_its_pipeline_has_taken_and_freed() {
+        let [first, second] = ["a", "b"].map(|key| format!("SET {key} {}", "x".repeat(100_000)));
+        for member in [Member::Leader, Member::FollowerOfThree] {
+            let (cluster, id) = member.start(&FLAGS);
+            let mut client = Resp::connect(cluster.address(id));
+            ask(&mut client, &format!("SETRANGE fill {} x", (8 << 20) - 150_000));
+            assert_eq!(ask(&mut client, &first), "+OK");
+            assert!(ask(&mut client, &second).contains("OOM"), "only one of them fits");
+            for freeing in ["DEL a", "SET a x"].repeat(20) {
+                ask(&mut client, "DEL a b");
+                assert_eq!(client.pipeline(&[&first, freeing, &second])[2], "+OK ", "{member:?}");
+            }
+        }
+    }
+
+    #[test]
     fn a_write_gets_the_memory_that_a_flush_has_freed() {
         for member in [Member::Leader, Member::FollowerOfThree] {
             let (cluster, id) = member.start(&FLAGS);

@@ -45,7 +45,7 @@ pub(crate) fn check_limits(
 ) -> Verdict {
     // The write may follow the reply to a deletion. The announcements pause, so that this wait ends
     // under any load.
-    if !replicated.has_applied_all_answered() && may_be_refused(replicated, command) {
+    if !replicated.has_applied_all_answered() && may_be_refused(replicated, command, 0) {
         replicated.announces_from = replicated.raft.now().after(replicated.config.election_timeout);
         return Err(cause_of_pending(replicated).into());
     }
@@ -75,13 +75,18 @@ pub(crate) fn unchecked_bytes(replicated: &ReplicatedState) -> usize {
     free.min().and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-/// Whether a limit may refuse a write, or the commands of its script, on the applied state.
+/// Whether a limit may refuse a write, or the commands of its script, on the applied state. The
+/// leader may also have `forwarded_bytes` of writes that are not in this node's log.
 #[inline(never)]
-pub(crate) fn may_be_refused(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+pub(crate) fn may_be_refused(
+    replicated: &ReplicatedState,
+    command: &Command<'_>,
+    forwarded_bytes: u64,
+) -> bool {
     let gauges = replicated.gauges();
     let bytes = || command.encoded_len() as u64;
     let refuses = |(gauge, can_evict): (Gauge, bool)| {
-        !can_evict && !gauge.fits(false, gauges.pending_bytes(), || bytes() + 1)
+        !can_evict && !gauge.fits(false, gauges.pending_bytes() + forwarded_bytes, || bytes() + 1)
     };
     let refuses_in_database = |(number, limit, gauge): (u8, DatabaseLimit, Gauge)| {
         let can_evict = limit.policy.evicts_any() && bytes() <= gauge.max;
@@ -116,14 +121,13 @@ fn check_gauge(
 ) -> Verdict {
     let gauges = replicated.gauges();
     let Some(gauge) = gauges.get(resource) else { return Ok(()) };
-    let pending = gauges.pending_bytes();
     // All writes share the window, or a flood of deletes or messages would starve the others.
-    if pending >= gauge.window() {
+    if gauges.pending_bytes() >= gauge.window() {
         return Err(cause_of_pending(replicated).into());
     }
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
-    let fits = with_build.fits(can_evict, pending, bytes);
+    let fits = with_build.fits(can_evict, gauges.unapplied_bytes(), bytes);
     if gauges.indexing().shortened_bytes() > gauge.estimated_bytes_max()
         && resource != Resource::Disk
     {
@@ -159,7 +163,7 @@ fn check_at_limit(
         true => MemoryNeed::of(&command.op, NEWEST, None),
         false => need_of(replicated, command),
     };
-    let (pending, bytes) = (replicated.gauges().pending_bytes(), || command.encoded_len() as u64);
+    let (pending, bytes) = (replicated.gauges().unapplied_bytes(), || command.encoded_len() as u64);
     if need > MemoryNeed::Reserve {
         // The write may follow the reply to a deletion, whose memory is not free yet.
         let lasting = replicated.gauges().without_reclaimable(gauge);

@@ -314,6 +314,14 @@ impl Gauges<'_> {
         (sealed + log.unapplied_bytes() + log.open_bytes()) as u64
     }
 
+    /// Returns the bytes of the log that the data does not include yet. The followers may have
+    /// committed entries that this node has yet to sync.
+    #[inline]
+    fn unapplied_bytes(self) -> u64 {
+        let log = self.0.raft.log();
+        (log.uncommitted_bytes() + log.unapplied_bytes() + log.open_bytes()) as u64
+    }
+
     /// Returns how many more bytes of writes may enter the log now.
     #[inline]
     pub(crate) fn window_bytes(self) -> u64 {

@@ -157,6 +157,12 @@ impl Forwarding {
         self.writes.len()
     }
 
+    /// Returns the size of those writes.
+    #[inline]
+    pub(crate) fn forwarded_bytes(&self) -> usize {
+        self.writes.bytes()
+    }
+
     /// Answers the requests that need no further entry. Returns true if `out` fills up first.
     pub(crate) fn answer_forwarded(
         &mut self,
