@@ -137,15 +137,19 @@ fn run(limit: Limit, seed: u64, uses_runs: bool) -> Server {
         for tag in 0..rng.random_range(1..60) {
             let (key, mut call) = (rng.random_range(0..150).to_string(), Vec::new());
             let (key, value) = (key.as_bytes(), &text[..*sizes.choose(&mut rng).unwrap()]);
-            let words: [&[&[u8]]; 3] =
-                [&[b"STRLEN", key], &[b"APPEND", key, value], &[b"SET", key, value, b"PX", b"3"]];
-            let kind = rng.random_range(0..7);
-            Call::encode(0, words[kind % 3].iter().copied(), &mut call);
+            let words: [&[&[u8]]; 4] = [
+                &[b"STRLEN", key],
+                &[b"APPEND", key, value],
+                &[b"SET", key, value, b"PX", b"3"],
+                &[b"SETRANGE", key, b"60000", b"x"],
+            ];
+            let kind = rng.random_range(0..8);
+            Call::encode(0, words[kind % 4].iter().copied(), &mut call);
             let request = match kind {
                 0 => Request::Read(Read::Call(Call::written(&call))),
-                1 | 2 => Request::Write(Command::new(Op::Call(Call::written(&call)))),
-                3 => Request::Read(Read::Get(key)),
-                4 => Request::Write(Command::new(Op::Delete { key })),
+                1..=3 => Request::Write(Command::new(Op::Call(Call::written(&call)))),
+                4 => Request::Read(Read::Get(key)),
+                5 => Request::Write(Command::new(Op::Delete { key })),
                 _ => Request::Write(Command::new(Op::Set { key, value })),
             };
             let verdict = server.submit(&mut run, tag, &request);
@@ -162,6 +166,7 @@ fn a_run_changes_no_verdict_and_no_reply() {
         (Limit::BatchSize, "3 records"),
         (Limit::Memory(Evict::None), "Refused(MemoryLimit)"),
         (Limit::Memory(Evict::Lru), "Later(LogDisk)"),
+        (Limit::Memory(Evict::Lru), "Later(Eviction)"),
         (Limit::Log, "Later(LogDisk)"),
     ] {
         for seed in 0..3 {

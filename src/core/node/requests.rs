@@ -76,13 +76,13 @@ impl Node {
         !self.raft().membership().is_alone() && self.leader().is_some()
     }
 
-    /// Whether a limit may refuse a write on the applied state.
+    /// Whether a limit may refuse a connection's write on the applied state.
     #[inline]
     #[must_use]
-    pub fn may_refuse(&self, command: &Command<'_>) -> bool {
-        let forwarded_bytes = self.requests.forwarding.forwarded_bytes() as u64;
+    pub fn may_refuse(&self, connection: u64, command: &Command<'_>) -> bool {
+        let forwarded_bytes = || self.requests.forwarding.forwarded_bytes(connection) as u64;
         self.replicated.gauges().are_checked()
-            && may_be_refused(&self.replicated, command, forwarded_bytes)
+            && may_be_refused(&self.replicated, command, forwarded_bytes())
             || matches!(command.op, Op::Call(_) | Op::Transaction(_))
                 && command.op.value_bytes() >= OVERSIZED_WRITE_BYTES_MIN
                 && self.replicated.document_limit().0.may_refuse(&command.op)

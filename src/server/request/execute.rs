@@ -472,7 +472,7 @@ impl ClientState {
         options: &RequestOptions,
     ) -> Result<Execution, Response<'t>> {
         // An earlier write of the pipeline may free the space for this one.
-        if turn.node.may_refuse(command)
+        if turn.node.may_refuse(self.id, command)
             && self.await_own_writes(turn, options.timeout) == Ok(false)
         {
             return Ok(Execution::Later);

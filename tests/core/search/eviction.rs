@@ -342,6 +342,17 @@ fn writes_get_the_index_memory_of_deleted_or_shortened_documents() {
 }
 
 #[test]
+fn no_write_waits_for_shortened_documents_far_from_the_limit() {
+    let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
+    cache.write(0, CREATE);
+    cache.store_documents(0..60);
+    cache.settle();
+    cache.write(0, "EVAL `for key = 0, 59 do redis.call('HSET', key, 't', 1) end` 0");
+    assert!(Indexing::of(cache.node.store()).shortened_bytes() > LIMIT as u64 / 16);
+    assert_eq!(cache.append(0, "SETRANGE new 900000 x"), 0);
+}
+
+#[test]
 fn the_loss_of_a_field_that_is_not_indexed_does_not_raise_the_limit() {
     let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
     cache.write(0, CREATE);

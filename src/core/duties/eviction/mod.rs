@@ -58,8 +58,8 @@ impl Evictor {
         if !replicated.gauges().has_policy() || !replicated.may_remove(self.last_entry) {
             return None;
         }
-        let (gauges, pending) = (replicated.gauges(), replicated.gauges().pending_bytes());
-        let mut lasting = gauges.checked().map(|it| gauges.without_reclaimable(it));
+        let (gauges, pending) = (replicated.gauges(), replicated.gauges().unapplied_bytes());
+        let mut lasting = gauges.checked().map(|it| gauges.without_reclaimable(it, u64::MAX));
         lasting.find(|it| it.projected(pending) > it.max && !it.has_no_space())
     }
 
@@ -164,7 +164,7 @@ impl Evictor {
         gauge: Gauge,
         list: &'a mut Vec<u8>,
     ) -> Option<Removal<'a>> {
-        let (state, pending) = (&replicated.state, replicated.gauges().pending_bytes());
+        let (state, pending) = (&replicated.state, replicated.gauges().unapplied_bytes());
         let take = |all| {
             victims::take(all, gauge, pending, |it| gauge.resource.bytes_of(&state.store, it))
         };
@@ -248,5 +248,5 @@ fn overfull_databases(replicated: &ReplicatedState) -> impl Iterator<Item = (u8,
 
 fn is_over_limit(replicated: &ReplicatedState) -> bool {
     let gauges = replicated.gauges();
-    gauges.checked().any(|it| gauges.without_reclaimable(it).used > it.max)
+    gauges.checked().any(|it| gauges.without_reclaimable(it, u64::MAX).used > it.max)
 }

@@ -128,10 +128,11 @@ fn check_gauge(
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
     let fits = with_build.fits(can_evict, gauges.unapplied_bytes(), bytes);
-    if gauges.indexing().shortened_bytes() > gauge.estimated_bytes_max()
-        && resource != Resource::Disk
-    {
-        let may_exceed = !fits || may_store_more(&command.op);
+    let shortened = gauges.indexing().shortened_bytes();
+    if shortened > gauge.estimated_bytes_max() && resource != Resource::Disk {
+        // This can take seconds, so no write waits while the free memory is the larger amount.
+        let is_near = with_build.used + shortened > gauge.max;
+        let may_exceed = !fits || is_near && may_store_more(&command.op);
         Delay::Freeing.wait_if(may_exceed && need_of(replicated, command) > MemoryNeed::Reserve)?;
     }
     if fits { Ok(()) } else { check_at_limit(replicated, gauge, can_evict, command) }
@@ -166,7 +167,7 @@ fn check_at_limit(
     let (pending, bytes) = (replicated.gauges().unapplied_bytes(), || command.encoded_len() as u64);
     if need > MemoryNeed::Reserve {
         // The write may follow the reply to a deletion, whose memory is not free yet.
-        let lasting = replicated.gauges().without_reclaimable(gauge);
+        let lasting = replicated.gauges().without_reclaimable(gauge, gauge.estimated_bytes_max());
         let store = &replicated.state.store;
         let may_fit = store.is_flushing()
             || Indexing::of(store).deleted_bytes() > 0 && !can_evict
@@ -257,8 +258,9 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    for (gauge, evicts) in
-        gauges.checked().map(|it| gauges.with_build(gauges.without_reclaimable(it)))
+    for (gauge, evicts) in gauges
+        .checked()
+        .map(|it| gauges.with_build(gauges.without_reclaimable(it, it.estimated_bytes_max())))
     {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;

@@ -217,8 +217,9 @@ impl Gauges<'_> {
 
     /// Returns a gauge without the memory that is about to be freed: that of flushed keys, of
     /// deleted documents in the search indexes, and of the values that a snapshot has yet to write.
+    /// Shortened documents count with at most `shortened_max`.
     #[inline]
-    pub(crate) fn without_reclaimable(self, gauge: Gauge) -> Gauge {
+    pub(crate) fn without_reclaimable(self, gauge: Gauge, shortened_max: u64) -> Gauge {
         let store = &self.0.state.store;
         let flushed = store.databases.flushed;
         let freed = match gauge.resource {
@@ -227,7 +228,7 @@ impl Gauges<'_> {
             Resource::Floor => flushed.size(Size::Data),
             Resource::Disk => return gauge,
         };
-        let shortened = Indexing::of(store).shortened_bytes().min(gauge.estimated_bytes_max());
+        let shortened = Indexing::of(store).shortened_bytes().min(shortened_max);
         let freed = freed + Indexing::of(store).deleted_bytes() + shortened;
         Gauge { used: gauge.used.saturating_sub(freed), ..gauge }
     }
@@ -317,7 +318,7 @@ impl Gauges<'_> {
     /// Returns the bytes of the log that the data does not include yet. The followers may have
     /// committed entries that this node has yet to sync.
     #[inline]
-    fn unapplied_bytes(self) -> u64 {
+    pub(crate) fn unapplied_bytes(self) -> u64 {
         let log = self.0.raft.log();
         (log.uncommitted_bytes() + log.unapplied_bytes() + log.open_bytes()) as u64
     }

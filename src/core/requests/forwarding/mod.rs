@@ -157,10 +157,10 @@ impl Forwarding {
         self.writes.len()
     }
 
-    /// Returns the size of those writes.
+    /// Returns an upper bound on the size of those writes of one connection.
     #[inline]
-    pub(crate) fn forwarded_bytes(&self) -> usize {
-        self.writes.bytes()
+    pub(crate) fn forwarded_bytes(&self, connection: u64) -> usize {
+        self.writes.pipeline_bytes(connection).min(self.writes.bytes())
     }
 
     /// Answers the requests that need no further entry. Returns true if `out` fills up first.

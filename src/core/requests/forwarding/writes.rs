@@ -141,7 +141,7 @@ impl Writes {
     }
 
     /// Returns the size of a client's pipeline. An internal connection serves many clients.
-    fn pipeline_bytes(&self, connection: u64) -> usize {
+    pub(super) fn pipeline_bytes(&self, connection: u64) -> usize {
         let pipeline = self.pipelines.get(&connection).filter(|_| connection < ReplyTo::INTERNAL);
         pipeline.map_or(0, |it| it.bytes)
     }
