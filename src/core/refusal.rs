@@ -112,7 +112,7 @@ pub enum Refusal {
     ReadOnly,
 }
 
-/// What limits the memory for indexing one document.
+/// The limit on the memory for indexing one document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DocumentBound {
     /// `--memory-max`.

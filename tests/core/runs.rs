@@ -1,4 +1,4 @@
-//! The same seeded pipelines have the same verdicts, entries and replies with and without runs.
+//! Executes seeded pipelines with and without runs, and compares the verdicts, entries and replies.
 
 use kvorum_core::{
     Evict, NextSegment, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, ReplyTo,

@@ -129,15 +129,6 @@ impl<S: Copy> ReplyQueue<S> {
         self.complete_oldest(out);
     }
 
-    /// Returns the shape and the command of the request under `tag`, if it is the oldest.
-    #[inline(always)]
-    pub fn oldest_under(&self, tag: u32) -> Option<(S, CommandNumber)> {
-        match self.queue.front().filter(|_| self.is_oldest(tag))? {
-            Slot::Waiting(shape, command) => Some((*shape, *command)),
-            Slot::Ready(_) | Slot::Immediate(_) => None,
-        }
-    }
-
     /// Completes the oldest request, whose reply is in the output.
     #[inline(always)]
     pub fn complete_oldest(&mut self, out: &mut Vec<u8>) {

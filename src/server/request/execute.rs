@@ -113,14 +113,7 @@ impl ClientState {
         if !is_waiting {
             return outcome;
         }
-        if let Request::Write(command) = request
-            && match command.op {
-                Op::Call(_) => options.may_return_value,
-                op => matches!(op, Op::Transaction(_)),
-            }
-        {
-            self.expect_values(turn, &command.op);
-        }
+        self.expect_write_values(turn, request, options);
         if options.is_concurrent {
             return outcome;
         }
@@ -142,10 +135,35 @@ impl ClientState {
         outcome
     }
 
-    /// Counts the stored values that a pending write returns, as those of a read are counted. The
-    /// connection then pauses before their replies can exceed its buffer.
+    /// Counts the values that a pending read returns. They have `stored_bytes` now, and an
+    /// unapplied write may replace each. The connection pauses before its replies can exceed its
+    /// buffer.
+    #[inline(always)]
+    pub(super) fn expect_read_values(&mut self, read: &Read<'_>, stored_bytes: usize) {
+        let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
+        self.waiting_bytes += stored_bytes + values * self.unapplied_value_bytes;
+    }
+
+    /// Counts the stored values that a pending write returns, as those of a read are counted.
+    #[inline(always)]
+    pub(super) fn expect_write_values(
+        &mut self,
+        turn: &TurnContext<'_>,
+        request: &Request<'_>,
+        options: &RequestOptions,
+    ) {
+        if let Request::Write(command) = request
+            && match command.op {
+                Op::Call(_) => options.may_return_value,
+                op => matches!(op, Op::Transaction(_)),
+            }
+        {
+            self.expect_values(turn, &command.op);
+        }
+    }
+
     #[inline(never)]
-    pub(super) fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
+    fn expect_values(&mut self, turn: &TurnContext<'_>, op: &Op<'_>) {
         // The values of earlier writes are not in the state yet. Those of this one are bounded by
         // its request.
         let largest = self.largest_unapplied_value(turn);
@@ -477,7 +495,7 @@ impl ClientState {
         {
             return Ok(Execution::Later);
         }
-        let (request, options) = (options, self.write_options(options));
+        let write_options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
         // A write that needs all keys waits while the store is being split: its entry could follow
         // the split, and miss the keys that have moved.
@@ -488,20 +506,20 @@ impl ClientState {
             // The core forwards some commands for any client.
             WriteOutcome::Refused(turn.node.raft().election().not_leader())
         } else {
-            turn.node.write_as(turn.now, to, command, &options, self.access.principal())
+            turn.node.write_as(turn.now, to, command, &write_options, self.access.principal())
         };
         let refusal = match outcome {
             outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
                 if let WriteOutcome::Waiting(index) = outcome {
                     self.last_write = index;
-                } else if !request.is_plain {
+                } else if !options.is_plain {
                     self.note_if_needs_all_keys(turn, tag, &Request::Write(*command));
                 }
                 self.admission_deadline = None;
                 self.note_admitted(turn, command);
                 let is_appended = matches!(outcome, WriteOutcome::Waiting(_));
-                if is_appended && request.is_plain && !request.is_alone {
-                    self.begin_run(turn, request);
+                if is_appended && options.is_plain && !options.is_alone {
+                    self.begin_run(turn, options);
                 }
                 return Ok(count_pending(turn));
             }
@@ -617,17 +635,14 @@ impl ClientState {
                 timeout: options.timeout,
             },
         };
-        let unapplied_bytes = self.largest_unapplied_value(turn);
+        self.forget_applied_values(turn);
         if turn.node.is_full_of_reads(reader.after) {
             return Ok(ReadOutcome::Later);
         }
         let outcome = turn.node.read(turn.now, &reader, read, turn.scratch);
         match outcome {
             Ok(ReadOutcome::Later) => return outcome,
-            Ok(ReadOutcome::Waiting { value_bytes }) => {
-                let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
-                self.waiting_bytes += value_bytes + values * unapplied_bytes;
-            }
+            Ok(ReadOutcome::Waiting { value_bytes }) => self.expect_read_values(read, value_bytes),
             _ => {}
         }
         self.admission_deadline = None;
@@ -637,13 +652,19 @@ impl ClientState {
     /// Returns an upper bound on the length of any value in the connection's unapplied writes.
     #[inline(always)]
     pub fn largest_unapplied_value(&mut self, turn: &TurnContext<'_>) -> usize {
+        self.forget_applied_values(turn);
+        self.unapplied_value_bytes
+    }
+
+    /// Resets that bound once all of the connection's writes are applied.
+    #[inline(always)]
+    fn forget_applied_values(&mut self, turn: &TurnContext<'_>) {
         if self.unapplied_value_bytes > 0
             && turn.node.applied() >= self.last_write
             && !turn.node.has_forwarded_writes(self.id)
         {
             self.unapplied_value_bytes = 0;
         }
-        self.unapplied_value_bytes
     }
 
     /// Whether an authorized read of named keys may run on the state, without a request. The first

@@ -6,7 +6,7 @@
 //! [`Run`]: kvorum_core::Run
 
 use kvorum_core::ReplyTo;
-use kvorum_protocol::{Op, Read, Request};
+use kvorum_protocol::Request;
 
 use super::execute::{RequestOptions, count_pending};
 use super::turn::TurnContext;
@@ -36,10 +36,8 @@ impl ClientState {
         options: &RequestOptions,
     ) -> bool {
         let waits = !self.access.is_checked && self.add_to_run(turn, tag, request, options);
-        if let Request::Write(command) = request
-            && matches!(command.op, Op::Call(_) if waits && options.may_return_value)
-        {
-            self.expect_values(turn, &command.op);
+        if waits {
+            self.expect_write_values(turn, request, options);
         }
         waits
     }
@@ -55,16 +53,15 @@ impl ClientState {
     ) -> bool {
         let fits =
             options.is_plain && options.level.is_none() && options.min_version <= self.last_write;
-        let (TurnContext { run: Some(run), node, server, .. }, true) = (&mut *turn, fits) else {
+        let is_read = matches!(request, Request::Read(_));
+        let group = if is_read { Group::Read } else { Group::Write };
+        let is_timed = is_read && options.is_timed;
+        let to = (ReplyTo { is_timed, ..self.reply_to(turn, tag, group) }, options.timeout);
+        let (TurnContext { run: Some(run), node, .. }, true) = (&mut *turn, fits) else {
             return false;
-        };
-        let to = |group, is_timed| {
-            let (stamp, forwards) = (server.latencies.stamp(group), self.forwards);
-            (ReplyTo { stamp, forwards, is_timed, ..ReplyTo::new(self.id, tag) }, options.timeout)
         };
         match request {
             Request::Write(command) => {
-                let to = to(Group::Write, false);
                 let Some(index) = node.shortcuts().write_in_run(run, to, command) else {
                     return false;
                 };
@@ -72,12 +69,10 @@ impl ClientState {
                 self.note_admitted(turn, command);
             }
             Request::Read(read) => {
-                let to = to(Group::Read, options.is_timed);
                 let Some(bytes) = node.shortcuts().read_in_run(run, to, read, options.hash) else {
                     return false;
                 };
-                let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
-                self.waiting_bytes += bytes + values * self.unapplied_value_bytes;
+                self.expect_read_values(read, bytes);
             }
             _ => return false,
         }

@@ -171,7 +171,7 @@ impl ReplicatedState {
         self.record_index_bytes();
     }
 
-    /// Returns the limit beyond which the leader refuses a document, and what sets it.
+    /// Returns the limit beyond which the leader refuses a document, and its source.
     #[cold]
     pub(crate) fn document_limit(&self) -> (DocumentLimit<'_>, DocumentBound) {
         let gauges = self.gauges();

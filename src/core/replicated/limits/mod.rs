@@ -311,8 +311,7 @@ impl Gauges<'_> {
     #[inline]
     pub(crate) fn pending_bytes(self) -> u64 {
         let log = self.0.raft.log();
-        let sealed = log.uncommitted_bytes().max(log.staged_bytes());
-        (sealed + log.unapplied_bytes() + log.open_bytes()) as u64
+        self.unapplied_bytes() + log.staged_bytes().saturating_sub(log.uncommitted_bytes()) as u64
     }
 
     /// Returns the bytes of the log that the data does not include yet. The followers may have

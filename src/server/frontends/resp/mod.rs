@@ -130,7 +130,8 @@ impl Protocol for RespFrontend {
         let mut args = std::mem::take(&mut turn.server.scratch.args);
         let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
-            if self.takes_plain_commands(turn)
+            let takes_plain = self.takes_plain_commands(turn);
+            if takes_plain
                 && let Err(pause) =
                     self.serve_plain(client, turn, &mut ahead, (input, &mut consumed), out)
             {
@@ -141,7 +142,7 @@ impl Protocol for RespFrontend {
             if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
                 break pause;
             }
-            if self.decoder.is_at_start() && !self.takes_plain_commands(turn) {
+            if self.decoder.is_at_start() && !takes_plain {
                 ahead.decode_and_prefetch(turn, self.state.database(), rest);
             }
             let (decoded, args, hash) = match ahead.take() {

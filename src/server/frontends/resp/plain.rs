@@ -189,9 +189,10 @@ impl RespFrontend {
         response: &Response<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(((Some(version), shape), command)) = self.replies.oldest_under(tag) else {
+        if !self.replies.is_oldest(tag) {
             return false;
-        };
+        }
+        let ((Some(version), shape), command) = self.replies.waiting(tag) else { return false };
         let is_short_success = match *response {
             Response::Written { .. } | Response::Deleted { .. } | Response::NotFound => true,
             Response::Value { value, .. } => value.len() < DIRECT_LAST_BYTES_MIN,

@@ -441,12 +441,12 @@ impl Maintained {
             }
             None => Put { work: self.index.remove(&key), lacks_memory: false },
         };
-        self.shortened_weight = match self.pending.written.is_empty() {
-            true => 0,
-            false if weight == 0 => self.shortened_weight,
-            false => (self.shortened_weight)
-                .saturating_sub(weight.saturating_sub(self.index.weight_of(&key))),
-        };
+        if self.pending.written.is_empty() {
+            self.shortened_weight = 0;
+        } else if weight > 0 {
+            let freed = weight.saturating_sub(self.index.weight_of(&key));
+            self.shortened_weight = self.shortened_weight.saturating_sub(freed);
+        }
         inject_bug!(self, DefersIndexedDocument, lacks_memory = self.index.contains(&key));
         if lacks_memory {
             if self.bytes_max.is_none() {
