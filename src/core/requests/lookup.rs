@@ -46,6 +46,19 @@ pub fn as_string(found: Option<&Item>) -> Result<Option<&Item>, Refusal> {
     if found.is_none_or(Item::is_string) { Ok(found) } else { Err(Refusal::WrongType) }
 }
 
+/// Executes a GET, and counts it as a hit or a miss.
+#[inline(always)]
+pub fn get<'a>(
+    replicated: &'a ReplicatedState,
+    key: &[u8],
+    hash: Option<KeyHash>,
+) -> Result<Option<&'a Item>, Refusal> {
+    let state = &replicated.state;
+    let found = state.found(hash.unwrap_or_else(|| state.store.table.hash(key)), key);
+    replicated.read_counts.count(found.is_some());
+    as_string(found)
+}
+
 fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
     let found = as_string(state.found(state.store.table.hash(key), key))?;
     Ok(found.map_or(0, |item| item.value_len() as u64))
@@ -174,10 +187,7 @@ pub fn look_up_into(
 ) -> Answer {
     let applying = &replicated.applying;
     let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
-    let answer = answer_into(&replicated.state, read, to.connection, hash, values);
-    if let Read::Get(_) = read {
-        replicated.read_counts.count(answer != Answer::NotFound);
-    }
+    let answer = answer_into(replicated, read, to.connection, hash, values);
     if let Some(began) = began {
         applying.end_request(&Request::Read(*read), to, began);
     }
@@ -186,12 +196,13 @@ pub fn look_up_into(
 
 #[inline]
 fn answer_into(
-    state: &State,
+    replicated: &ReplicatedState,
     read: &Read<'_>,
     connection: u64,
     hash: Option<KeyHash>,
     values: &mut Values,
 ) -> Answer {
+    let state = &replicated.state;
     // A move may have been committed while the read was waiting.
     if state.store.slots.is_sharded()
         && let Some(refusal) = Refusal::of_route(state.route_read(read, |_| {}))
@@ -200,10 +211,8 @@ fn answer_into(
     }
     let start = values.bytes.len();
     let answer = match read {
-        Read::Get(key) => {
-            let found = state.found(hash.unwrap_or_else(|| state.store.table.hash(key)), key);
-            as_string(found).map(|found| found.map_or(Answer::NotFound, |item| values.keep(item)))
-        }
+        Read::Get(key) => get(replicated, key, hash)
+            .map(|found| found.map_or(Answer::NotFound, |item| values.keep(item))),
         Read::GetMany(keys) => get_many(state, keys, &mut values.bytes)
             .map(|()| Answer::Values { start, end: values.bytes.len() }),
         Read::Exists(keys) => Ok(Answer::Number(count_existing(state, keys))),
@@ -217,4 +226,31 @@ fn answer_into(
         }
     };
     answer.unwrap_or_else(Answer::Refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::limits::SETTINGS;
+    use kvorum_protocol::shards::{Group, Map, Message as _, RECORD_KEY, Record};
+    use kvorum_protocol::{Member, MemberList, NodeId, Role};
+
+    use super::*;
+    use crate::{Node, NodeConfig, Recovery};
+
+    #[test]
+    fn a_get_whose_slot_has_moved_is_neither_a_hit_nor_a_miss() {
+        let members = MemberList::new(vec![Member::parse("1=a:1/b:1", Role::Voter).unwrap()]);
+        let config = NodeConfig::new(NodeId(1), members.unwrap());
+        let mut recovery = Recovery::new(7);
+        let map = Map { own: 2, ..Map::new(1, Group::default()) };
+        let record = Record { map, ..Record::default() }.encode_to_vec();
+        recovery.state.store.put(LogIndex(1), SETTINGS, RECORD_KEY, None, &record);
+        assert!(recovery.state.store.load_record());
+        let node = Node::new(config, recovery, 1 << 30);
+        let (replicated, to) = (node.replicated(), ReplyTo::new(1, 0));
+        let answer = look_up_into(replicated, &Read::Get(b"k"), to, None, &mut Values::default());
+        assert!(matches!(answer, Answer::Refused(Refusal::Moved { .. })), "{answer:?}");
+        let counts = &replicated.read_counts;
+        assert_eq!((counts.hits.get(), counts.misses.get()), (0, 0));
+    }
 }

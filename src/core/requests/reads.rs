@@ -13,7 +13,7 @@ use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::{empty_read, last_entry_up_to};
-use crate::requests::lookup::{as_string, look_up, look_up_into, value_bytes};
+use crate::requests::lookup::{get, look_up, look_up_into, value_bytes};
 use crate::requests::read_index::Kind;
 use crate::requests::read_queue::{OwnedRead, PendingRead};
 use crate::requests::read_rounds::FollowerQuery;
@@ -114,10 +114,7 @@ impl Requests {
             return deferred;
         }
         if let Read::Get(key) = read {
-            let hash = context.hash.unwrap_or_else(|| replicated.state.store.table.hash(key));
-            let found = replicated.state.found(hash, key);
-            replicated.read_counts.count(found.is_some());
-            let found = as_string(found)?;
+            let found = get(replicated, key, context.hash)?;
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
