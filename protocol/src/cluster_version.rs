@@ -264,6 +264,8 @@ rules! {
         /// The `default` user loses the whole etcd keyspace together with the Redis keys. Data
         /// without this rule may have clients from before protected mode.
         is_closed_by_default,
+        /// A leader's first entry has a nonce.
+        raise_has_nonce,
         /// A leader sends its log time to the other members.
         shares_log_time,
         /// An entry can set log time back, after a wrong clock.

@@ -24,7 +24,7 @@ impl Replica {
         let state = State::new(u64::from(secret), SessionBounds::default());
         let mut replica =
             Replica { state, limit: MemoryLimit::new(limit, when_full), session: None };
-        replica.apply(Op::Raise { version, secret: &[secret; 16] });
+        replica.apply(Op::Raise { version, secret: &[secret; 16], nonce: None });
         replica
     }
 

@@ -65,7 +65,7 @@ impl Replica {
 
     /// Begins a term under a cluster version.
     pub fn raise(&mut self, version: u16) {
-        self.apply(Op::Raise { version, secret: &[7; 16] });
+        self.apply(Op::Raise { version, secret: &[7; 16], nonce: None });
     }
 
     /// Applies a command, and returns its reply with spaces for line ends.

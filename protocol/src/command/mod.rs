@@ -18,7 +18,8 @@
 //! TRANSACTION 0x0b 0                 checks and commands, see `transaction`
 //! REMOVE     0x0c  0                 expired or evicted keys, see `removal`
 //! MEMBERSHIP 0x20  0                 the member list, see `crate::membership`
-//! RAISE      0x21  0                 u16 cluster version, u128 secret of the hash of keys
+//! RAISE      0x21  0                 u16 cluster version, u128 secret of the hash of keys,
+//!                                    and from version 12 optionally a u32 nonce other than 0
 //! ```
 //!
 //! Opcodes 0x0a to 0x0c and RAISE require cluster version 2 ([`crate::cluster_version`]).
@@ -34,6 +35,8 @@ pub use crate::call::{
 };
 pub use lists::{KeyList, PairList};
 pub use removal::{Reason, Removal, Removed};
+
+use std::num::NonZeroU32;
 
 use crate::call::check_value_bytes;
 use crate::catalog::{cluster_version_of, grows_data};
@@ -149,6 +152,8 @@ pub enum Op<'a> {
         /// The seed of the hash that orders keys, identical on all nodes. Borrowed so that this
         /// rare variant does not enlarge the enum.
         secret: &'a [u8; 16],
+        /// A random value that makes the batch's checksum unique. It has no other effect.
+        nonce: Option<NonZeroU32>,
     },
 }
 
@@ -231,7 +236,7 @@ impl<'a> Command<'a> {
                 Op::Call(call) => call.as_bytes().len(),
                 Op::Transaction(transaction) => transaction.as_bytes().len(),
                 Op::Remove(removal) => removal.as_bytes().len(),
-                Op::Raise { .. } => RAISE_BYTES,
+                Op::Raise { nonce, .. } => raise_bytes(nonce),
                 Op::Membership(bytes) => bytes.len(),
             }
     }
@@ -263,9 +268,9 @@ impl<'a> Command<'a> {
             Op::Transaction(transaction) => (opcode::TRANSACTION, &[], transaction.as_bytes()),
             Op::Remove(removal) => (opcode::REMOVE, &[], removal.as_bytes()),
             Op::Membership(bytes) => (opcode::MEMBERSHIP, &[], bytes),
-            Op::Raise { version, secret } => {
-                raise = encode_raise(version, secret);
-                (opcode::RAISE, &[], &raise)
+            Op::Raise { version, secret, nonce } => {
+                raise = encode_raise(version, secret, nonce);
+                (opcode::RAISE, &[], &raise[..raise_bytes(nonce)])
             }
         };
         let key_length = u16::try_from(key.len()).expect("keys are bounded by KEY_BYTES_MAX");
@@ -352,24 +357,31 @@ fn no_session_has(opcode: u8) -> DecodeError {
     }
 }
 
-const RAISE_BYTES: usize = 18;
+fn raise_bytes(nonce: Option<NonZeroU32>) -> usize {
+    if nonce.is_some() { 22 } else { 18 }
+}
 
-fn encode_raise(version: u16, secret: &[u8; 16]) -> [u8; RAISE_BYTES] {
-    let mut bytes = [0; RAISE_BYTES];
+fn encode_raise(version: u16, secret: &[u8; 16], nonce: Option<NonZeroU32>) -> [u8; 22] {
+    let mut bytes = [0; 22];
     bytes[..2].copy_from_slice(&version.to_le_bytes());
-    bytes[2..].copy_from_slice(secret);
+    bytes[2..18].copy_from_slice(secret);
+    bytes[18..].copy_from_slice(&nonce.map_or(0, NonZeroU32::get).to_le_bytes());
     bytes
 }
 
 /// Rejects an unsupported version, because this release could not apply the entries after it.
 fn decode_raise(rest: &[u8]) -> Result<Op<'_>, DecodeError> {
     let (version, secret) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-    let secret = secret.try_into().map_err(|_| DecodeError::Truncated)?;
+    let (secret, rest) = secret.split_first_chunk().ok_or(DecodeError::Truncated)?;
     let version = u16::from_le_bytes(*version);
     if !cluster_version::is_supported(version) {
         return Err(DecodeError::Invalid("cluster version"));
     }
-    Ok(Op::Raise { version, secret })
+    let nonce = rest.try_into().ok().map(u32::from_le_bytes).and_then(NonZeroU32::new);
+    if nonce.is_none() && !rest.is_empty() {
+        return Err(DecodeError::Invalid("nonce"));
+    }
+    Ok(Op::Raise { version, secret, nonce })
 }
 
 fn decode_window(rest: &[u8]) -> Result<u32, DecodeError> {
@@ -488,6 +500,13 @@ mod tests {
         let mut scratch = Vec::new();
         let session = Some(SessionSequence { session: 7, sequence: u64::MAX });
         round_trip(Command::new(Op::Noop));
+        for (version, nonce) in [(11, None), (12, None), (12, NonZeroU32::new(7))] {
+            round_trip(Command::new(Op::Raise { version, secret: &[1; 16], nonce }));
+        }
+        for nonce in [&[0; 4][..], &[7], &[7; 5]] {
+            let bytes = [&[12, 0][..], &[1; 16], nonce].concat();
+            assert_eq!(decode_raise(&bytes), Err(DecodeError::Invalid("nonce")));
+        }
         round_trip(Command { session, op: Op::Set { key: b"k", value: b"a b\0" } });
         round_trip(Command::new(Op::Set { key: b"", value: b"" }));
         round_trip(Command::new(Op::Delete { key: b"k" }));

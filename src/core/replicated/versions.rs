@@ -16,6 +16,8 @@ use kvorum_protocol::limits::CONSUL;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 use kvorum_state::State;
 use kvorum_state::settings::FOUNDING_ENTRY;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 
 use crate::raft::{TermCrcs, Terms};
 use crate::replicated::ReplicatedState;
@@ -197,7 +199,10 @@ impl ReplicatedState {
         let version = self.versions().common();
         if version > proposed {
             let secret = self.state.store.secret().0.to_le_bytes();
-            if self.push_own(&Command::new(Op::Raise { version, secret: &secret })).is_some() {
+            if self
+                .push_own(&Command::new(Op::Raise { version, secret: &secret, nonce: None }))
+                .is_some()
+            {
                 self.version_state.raised = version;
             }
         }
@@ -219,7 +224,11 @@ impl ReplicatedState {
         let version = accepted.max(ACCEPTED_MIN).max(self.cluster_version());
         self.version_state.raised = version;
         let secret = self.state.store.secret().0.to_le_bytes();
-        let index = self.push(&Command::new(Op::Raise { version, secret: &secret }));
+        // The checksum of this batch identifies the leadership; see `TermCrcs`. Without the nonce,
+        // two batches are equal if the clocks are behind log time.
+        let nonce = SmallRng::seed_from_u64(self.config.seed ^ self.raft.now().0).random();
+        let nonce = Rules::of(version).raise_has_nonce.then_some(nonce);
+        let index = self.push(&Command::new(Op::Raise { version, secret: &secret, nonce }));
         if let Some(count) = skipped.filter(|_| Rules::of(version).advances_restored_revision) {
             let (mut list, order) = (Vec::new(), [Removed::skip_revisions(count)]);
             let removal = Removal::encode(Reason::Ended, order.into_iter(), &mut list);
@@ -240,6 +249,24 @@ mod tests {
 
     use super::*;
     use crate::{Node, NodeConfig, Recovery};
+
+    #[test]
+    fn two_leaderships_of_one_term_differ_although_the_clock_stands_still() {
+        let crcs = [1, 2].map(|seed| {
+            let members = MemberList::lone(NodeId(1), "localhost:6379").unwrap();
+            let config = NodeConfig { seed, ..NodeConfig::new(NodeId(1), members) };
+            let mut node = Node::new(config, Recovery::new(7).of(NodeId(1)), 1 << 30);
+            let mut out = crate::Output::default();
+            for _ in 0..3 {
+                node.tick(&crate::Now::default());
+                node.poll(&mut out);
+                node.seal(&crate::Now::default(), &mut out);
+                node.storage().mark_durable(out.records.last().unwrap().0);
+            }
+            node.raft().log().terms().crc_of(Term(1)).unwrap()
+        });
+        assert_ne!(crcs[0], crcs[1]);
+    }
 
     #[test]
     fn a_member_counts_as_old_until_it_reports_its_version() {

@@ -180,7 +180,7 @@ mod tests {
         let mut builder = BatchBuilder::new(LogIndex(1));
         let set = |key| Command::new(Op::Set { key, value: b"v" });
         builder.push(&set(b"before"));
-        builder.push(&Command::new(Op::Raise { version: 2, secret: &[9; 16] }));
+        builder.push(&Command::new(Op::Raise { version: 2, secret: &[9; 16], nonce: None }));
         builder.push(&set(b"behind"));
         builder.push(&set(b"before"));
         let batch = builder.seal(kvorum_protocol::Term(1), LogTimeMs(5), 0).unwrap();

@@ -334,7 +334,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             }
             Applied::Nothing
         }
-        Op::Raise { version, secret } => {
+        Op::Raise { version, secret, .. } => {
             let upgrades_locks =
                 !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
             if !parts.metadata.rules().reserves_consul_database

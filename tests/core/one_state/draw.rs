@@ -372,11 +372,11 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
         let mut builder = BatchBuilder::new(first);
         if number == raised_at {
             let secret: [u8; 16] = draw.rng.random();
-            builder.push(&Command::new(Op::Raise { version: 2, secret: &secret }));
+            builder.push(&Command::new(Op::Raise { version: 2, secret: &secret, nonce: None }));
         }
         if number == upgraded_at {
             let (version, secret) = (cluster_version::NEWEST, draw.rng.random::<[u8; 16]>());
-            builder.push(&Command::new(Op::Raise { version, secret: &secret }));
+            builder.push(&Command::new(Op::Raise { version, secret: &secret, nonce: None }));
             // A low step limit keeps the endless scripts short.
             let mut call = Vec::new();
             let words = ["CONFIG", "REPLICATE", "script-steps-max", "500000"];

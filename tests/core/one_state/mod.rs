@@ -263,7 +263,7 @@ mod slow {
             execute(&mut state, &batch, |seen, _| outcomes.push(seen.outcome.applied));
             (outcomes, state.get(b"k").map(|(version, _)| version))
         };
-        let raise = Op::Raise { version: 2, secret: &[7; 16] };
+        let raise = Op::Raise { version: 2, secret: &[7; 16], nonce: None };
         assert_eq!(run(1, &[raise, set, swap]).1, None, "it is in database 1");
         let (outcomes, found) = run(4, &[delete, set, delete, set]);
         assert_eq!(outcomes[0], Applied::Deleted(0));

@@ -24,7 +24,7 @@ impl Node {
     pub fn of_version(version: u16, secret: u64) -> Node {
         let state = State::new(secret, SessionBounds::default());
         let mut node = Node { state, next: LogIndex(1), version: Version::Resp2 };
-        node.apply(Op::Raise { version, secret: &[7; 16] });
+        node.apply(Op::Raise { version, secret: &[7; 16], nonce: None });
         if version >= cluster_version::HARDENED {
             // Endless scripts end as soon as under the older versions.
             node.set_steps_max(5_000_000);

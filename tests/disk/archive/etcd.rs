@@ -30,7 +30,7 @@ fn write_log(data: &Path) {
     let all = DeleteRangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
     let commands = [
         Command::new(Op::Membership(&members)),
-        Command::new(Op::Raise { version: ETCD, secret: &[1; 16] }),
+        Command::new(Op::Raise { version: ETCD, secret: &[1; 16], nonce: None }),
         Write::Put(put).command(&mut scratch.0),
         Write::DeleteRange(all).command(&mut scratch.1),
     ];

@@ -84,7 +84,7 @@ impl Cluster {
 
     pub fn raise(&mut self, version: u16) {
         self.version = version;
-        self.apply(Op::Raise { version, secret: &[7; 16] });
+        self.apply(Op::Raise { version, secret: &[7; 16], nonce: None });
         if version >= HARDENED {
             // The default would let one script take a minute under the sanitizers.
             self.call(0, &words(&["CONFIG", "REPLICATE", "script-steps-max", "2000000"]));

@@ -20,7 +20,7 @@ impl Replica {
     fn new(version: u16) -> Replica {
         let state = State::new(1, SessionBounds::default());
         let mut replica = Replica { state, time: LogTimeMs(1) };
-        replica.apply(Command::new(Op::Raise { version, secret: &[7; 16] }));
+        replica.apply(Command::new(Op::Raise { version, secret: &[7; 16], nonce: None }));
         replica
     }
 
