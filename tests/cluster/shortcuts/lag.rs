@@ -104,6 +104,31 @@ mod long {
     }
 
     #[test]
+    fn a_burst_gets_the_index_memory_of_documents_that_only_a_follower_has_deleted() {
+        let nodes = Nodes::start(&["--memory-max=8mb"]);
+        let leader = nodes.cluster.leader();
+        let [follower, other] = nodes.cluster.followers()[..] else { unreachable!() };
+        let (mut deleter, mut client) = (nodes.connect(follower), nodes.connect(leader));
+        assert_eq!(ask(&mut client, "FT.CREATE i SCHEMA t TEXT NOSTEM"), "+OK");
+        for key in 0..200 {
+            let text = String::from_iter((0..200).map(|word| format!("{key}w{word},")));
+            assert_eq!(ask(&mut client, &format!("HSET {key} t {text}")), ":1");
+        }
+        assert!(ask(&mut client, "FT.SEARCH i * LIMIT 0 0").contains(":200"));
+        nodes.cluster.wait_until_applied(&[1, 2, 3]);
+        let before = nodes.cluster.node(leader).status_number("last");
+        nodes.relays[other - 1].cut();
+        nodes.relays[follower - 1].cut();
+        deleter.send(&["EVAL", "for key = 0, 199 do redis.call('DEL', key) end return 1", "0"]);
+        nodes.cluster.node(leader).wait_for_status("durable", |durable| durable > before);
+        nodes.relays[leader - 1].cut();
+        nodes.relays[follower - 1].heal();
+        assert_eq!(deleter.next(), ":1 ");
+        let burst = || client.pipeline(&["SETRANGE a 5000000 x", "SETRANGE b 1 x"]).concat();
+        assert_eq!(nodes.while_lagging(leader, burst), ":5000001 :2 ");
+    }
+
+    #[test]
     fn a_write_at_a_lagging_member_gets_the_space_that_its_pipeline_frees() {
         for flag in ["--memory-max=8mb", "--database-limits=0=8mb"] {
             let nodes = Nodes::start(&[flag]);

@@ -3,8 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use kvorum_commands::Record;
 use kvorum_core::delays::Delay;
 use kvorum_core::search::{Caller, Progress, Search};
+use kvorum_core::state::settings::record;
 use kvorum_core::state::store::search::Indexing;
 use kvorum_core::{
     Evict, NextSegment, Node, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome,
@@ -353,6 +355,26 @@ fn no_write_waits_for_shortened_documents_far_from_the_limit() {
 }
 
 #[test]
+fn a_burst_that_exceeds_the_free_memory_gets_that_of_shortened_documents() {
+    for (evict, documents) in [(Evict::None, 120), (Evict::Lru, 120), (Evict::None, 40)] {
+        let memory_max = Some(LIMIT as u64);
+        let mut cache = Cache::with(NodeConfig { memory_max, evict, ..lone_config() });
+        cache.write(0, CREATE);
+        cache.store_documents(0..documents);
+        cache.settle();
+        assert!(cache.bytes() < LIMIT / 2, "{}", cache.bytes());
+        let shorten = "redis.call('HSET', key, 't', 1)";
+        cache.write(0, &format!("EVAL `for key = 0, {} do {shorten} end` 0", documents - 1));
+        for key in 0..30 {
+            cache.append(0, &format!("SETRANGE new{key} 250000 x"));
+        }
+        cache.append(0, "SET last 1");
+        cache.settle();
+        assert_eq!(cache.keys(0), documents + 31, "{evict:?}");
+    }
+}
+
+#[test]
 fn the_loss_of_a_field_that_is_not_indexed_does_not_raise_the_limit() {
     let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
     cache.write(0, CREATE);
@@ -388,4 +410,32 @@ fn the_memory_of_deleted_documents_follows_their_sizes() {
     assert!((all / 4..all).contains(&deleted), "{deleted} of {all}");
     cache.settle();
     assert_eq!(indexing(&cache).0, 0);
+}
+
+#[test]
+fn the_recorded_size_of_paused_indexes_follows_only_deletions() {
+    let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
+    let recorded = |cache: &mut Cache| -> usize {
+        (0..200).for_each(|_| cache.turn());
+        let item = record(cache.node.store(), Record::IndexBytes).unwrap();
+        str::from_utf8(item.value()).unwrap().parse().unwrap()
+    };
+    let is_paused =
+        |cache: &Cache| Indexing::of(cache.node.store()).statuses().any(|it| it.is_paused);
+    cache.write(0, CREATE);
+    cache.write(0, "FT.CREATE j SCHEMA u TEXT NOSTEM");
+    cache.store_documents(0..200);
+    let before = recorded(&mut cache);
+    assert!(before > LIMIT / 2, "{before}");
+
+    let text = "local t = {} for w = 1, 200 do t[w] = key .. 'w' .. w end";
+    let store = "redis.call('HSET', 'u' .. key, 'u', table.concat(t, ' '))";
+    let fill = format!("redis.call('SETRANGE', 'large', {}, 'x')", 2 * LIMIT);
+    cache.write(0, &format!("EVAL `{fill} for key = 1, 200 do {text} {store} end` 0"));
+    assert_eq!((recorded(&mut cache), is_paused(&cache)), (before, true));
+
+    cache.write(0, "FT.DROPINDEX i");
+    let after = recorded(&mut cache);
+    assert!(after < before / 2 && is_paused(&cache), "{after} of {before}");
+    assert_eq!(recorded(&mut cache), after, "a deletion counts once");
 }

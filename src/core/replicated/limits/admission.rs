@@ -45,7 +45,9 @@ pub(crate) fn check_limits(
 ) -> Verdict {
     // The write may follow the reply to a deletion. The announcements pause, so that this wait ends
     // under any load.
-    if !replicated.has_applied_all_answered() && may_be_refused(replicated, command, 0) {
+    if !replicated.has_applied_all_answered()
+        && (may_be_refused(replicated, command, 0) || may_need_index_memory(replicated, command))
+    {
         replicated.announces_from = replicated.raft.now().after(replicated.config.election_timeout);
         return Err(cause_of_pending(replicated).into());
     }
@@ -59,6 +61,18 @@ pub(crate) fn check_limits(
         check_value_files(replicated, command)?;
     }
     Ok(())
+}
+
+/// Whether a write may need the index memory that an unapplied entry frees. The limit of its batch
+/// would count that memory as used.
+fn may_need_index_memory(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
+    let gauges = replicated.gauges();
+    let is_notable = |it: Gauge| {
+        it.resource != Resource::Disk && gauges.indexing().bytes() > it.estimated_bytes_max()
+    };
+    gauges.checked().any(is_notable)
+        && may_store_more(&command.op)
+        && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::Reserve
 }
 
 /// Returns how many more bytes of writes pass [`check_limits`], whatever their commands are. They
@@ -130,7 +144,8 @@ fn check_gauge(
     let fits = with_build.fits(can_evict, gauges.unapplied_bytes(), bytes);
     let shortened = gauges.indexing().shortened_bytes();
     if shortened > gauge.estimated_bytes_max() && resource != Resource::Disk {
-        // This can take seconds, so no write waits while the free memory is the larger amount.
+        // Freeing it can take seconds, so no write waits while the free memory is the larger
+        // amount. The limit of the batch then counts it as free.
         let is_near = with_build.used + shortened > gauge.max;
         let may_exceed = !fits || is_near && may_store_more(&command.op);
         Delay::Freeing.wait_if(may_exceed && need_of(replicated, command) > MemoryNeed::Reserve)?;
@@ -258,10 +273,10 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    for (gauge, evicts) in gauges
-        .checked()
-        .map(|it| gauges.with_build(gauges.without_reclaimable(it, it.estimated_bytes_max())))
-    {
+    // Admission makes a write wait if it may need the memory of shortened documents. It cannot
+    // foresee that a burst takes all the free memory, and such writes must not fail either.
+    let lasting = gauges.checked().map(|it| gauges.without_reclaimable(it, u64::MAX));
+    for (gauge, evicts) in lasting.map(|it| gauges.with_build(it)) {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
         // The second margin is for what writes store beyond their encoded size.

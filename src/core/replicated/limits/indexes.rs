@@ -49,6 +49,9 @@ pub(crate) struct IndexBuilds {
     initial_data_bytes: u64,
     /// The size that this leader has last written to the log.
     logged_bytes: Option<u64>,
+    /// The largest size of the indexes since this leader has recorded one, while a limit has paused
+    /// them.
+    paused_bytes: u64,
 }
 
 impl<'a> Gauges<'a> {
@@ -220,18 +223,22 @@ impl ReplicatedState {
             self.index_builds.logged_bytes = None;
             return;
         }
-        let (gauges, IndexBuilds { stage, logged_bytes, .. }) = (self.gauges(), &self.index_builds);
-        let bytes = gauges.indexing().bytes();
-        let former = logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
+        let (gauges, builds) = (self.gauges(), &self.index_builds);
+        let (stage, present) = (builds.stage, gauges.indexing().bytes());
+        let former = builds.logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
+        let is_paused = gauges.indexing().statuses().any(|it| it.is_paused)
+            && gauges.exceeded_limit().is_some();
+        let peak = if is_paused { builds.paused_bytes.max(present) } else { 0 };
+        self.index_builds.paused_bytes = peak;
         // The size of an index that a limit has paused is not what it needs. It would also grow
-        // with each restart.
-        let is_cut_short = || {
-            gauges.exceeded_limit().is_some() && gauges.indexing().statuses().any(|it| it.is_paused)
+        // with each restart. So the record then only falls, by what deletions have freed.
+        let bytes = match is_paused {
+            true => former.saturating_sub(peak - present).max(present.min(former)),
+            false => present,
         };
         // A full log keeps its space for deletions.
-        if *stage == Stage::Loaded
+        if stage == Stage::Loaded
             && bytes.abs_diff(former) > RECORDED_CHANGE_BYTES_MIN.max(former / RECORDED_PART)
-            && !is_cut_short()
             && !self.raft.is_transferring()
             && !self.raft.log().capacity().is_last()
         {
@@ -239,6 +246,7 @@ impl ReplicatedState {
             let call = Record::IndexBytes.call(bytes.to_string(), &mut scratch);
             let index = self.push_own(&Command::new(Op::Call(call)));
             self.index_builds.logged_bytes = Some(index.map_or(former, |_| bytes));
+            self.index_builds.paused_bytes = index.map_or(peak, |_| 0);
         }
     }
 
