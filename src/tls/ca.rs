@@ -61,7 +61,7 @@ impl CertificateAuthority {
         let mut params = params(&[], "kvorum authority", valid)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = params.self_signed(&key)?.pem();
         let certified = Certified { certificate, key: key.serialize_pem() };
         Ok((CertificateAuthority { issuer: Issuer::new(params, key) }, certified))
@@ -97,7 +97,7 @@ impl CertificateAuthority {
             }
             Subject::User(_) => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Certified { certificate, key: key.serialize_pem() })
     }
@@ -117,4 +117,24 @@ fn params(
     params.not_before = time(valid.start);
     params.not_after = time(valid.end);
     Ok(params)
+}
+
+/// Generates a P-256 key. With P-384, the library's default, a handshake takes many times the CPU.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_have_the_curve_with_the_fastest_handshake() {
+        let valid = || SystemTime::UNIX_EPOCH..SystemTime::now();
+        let (authority, own) = CertificateAuthority::new(valid()).unwrap();
+        for Certified { key, .. } in [own, authority.certify(Subject::User("u"), valid()).unwrap()]
+        {
+            assert!(KeyPair::from_pem(&key).unwrap().is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256));
+        }
+    }
 }
