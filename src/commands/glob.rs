@@ -29,6 +29,9 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let mut star = None;
     loop {
         if let Some(after) = pattern.strip_prefix(b"*") {
+            if after.is_empty() {
+                return true;
+            }
             pattern = after;
             star = Some((after, text));
             continue;

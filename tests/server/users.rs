@@ -217,6 +217,19 @@ fn a_change_of_permissions_applies_to_the_rest_of_its_pipeline() {
     }
 }
 
+#[test]
+fn each_command_after_a_write_in_a_pipeline_is_authorized() {
+    let cluster = Cluster::start_with(1, 0, &[]);
+    let mut client = Resp::connect(cluster.address(1));
+    one(&mut client, &["ACL", "SETUSER", "u", "on", "nopass", "~a*", "+@all", "-incr"]);
+    assert_eq!(one(&mut client, &["AUTH", "u", "any"]), "+OK ");
+    for denied in ["SET b 1", "GET b", "INCR a", "MSET a 2 b 2"] {
+        let replies = client.pipeline(&["SET a 0", "SET a 1", denied, "SET aa 1", "GET a"]);
+        assert!(replies[2].starts_with("-NOPERM "), "{denied}: {replies:?}");
+        assert_eq!(replies[3..], ["+OK ", "$1 1 "], "{denied}");
+    }
+}
+
 mod slow {
     use super::*;
 

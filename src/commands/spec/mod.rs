@@ -393,7 +393,8 @@ impl CommandSpec {
 
     /// `client` of `client|id`.
     pub(crate) fn parent_name(&self) -> Option<&'static str> {
-        self.name.split_once('|').map(|(parent, _)| parent)
+        // Names are short, so a loop is faster than a search.
+        self.name.bytes().position(|byte| byte == b'|').map(|end| &self.name[..end])
     }
 
     /// `id` of `client|id`.

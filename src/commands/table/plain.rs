@@ -58,6 +58,7 @@ impl PlainCommand {
             && !about.keys.is_empty()
             && about.subcommands.is_empty()
             && about.blocking.is_none()
+            && about.listing.is_none()
             && about.reads_unnamed_keys.is_none()
             && !row.has(Flag::RunsScript);
         let has_one_key = matches!(

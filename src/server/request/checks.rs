@@ -92,7 +92,7 @@ impl ClientState {
         let hides_names = !matches!(request, Request::Write(_))
             || turn.node.replicated().versions().hides_names();
         let rules = self.access.rules().filter(|_| hides_names);
-        let named = match needs_user {
+        let named = match needs_user && !options.is_plain {
             true => in_name_of(self.user(), request, rules, &mut scratch),
             false => None,
         };

@@ -24,9 +24,9 @@ impl ClientState {
         }
     }
 
-    /// Like [`execute`](ClientState::execute), but only adds a request to the run. Returns whether
-    /// it now waits under `tag`. A frontend may call this first, to skip the preparation of
-    /// `execute`.
+    /// Like [`execute`](ClientState::execute), but only adds an authorized request to the run.
+    /// Returns whether it now waits under `tag`. A frontend may call this first, to skip the
+    /// preparation of `execute`.
     #[inline(always)]
     pub fn continue_run(
         &mut self,
@@ -35,7 +35,7 @@ impl ClientState {
         request: &Request<'_>,
         options: &RequestOptions,
     ) -> bool {
-        let waits = !self.access.is_checked && self.add_to_run(turn, tag, request, options);
+        let waits = self.add_to_run(turn, tag, request, options);
         if waits {
             self.expect_write_values(turn, request, options);
         }

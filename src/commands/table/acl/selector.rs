@@ -258,12 +258,16 @@ impl Selector {
     }
 
     pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
+        if self.rules.is_empty() {
+            return self.all_commands;
+        }
+        let parent = row.parent_name();
         let last = self.rules.iter().rev().find_map(|rule| {
             if row.about.role == Role::WritesCatalog && &**rule == "-@write" {
                 return Some(false);
             }
             let (sign, name) = rule.split_at(1);
-            rule_matches(name, row, args).then_some(sign == "+")
+            rule_matches(name, (row, parent), args).then_some(sign == "+")
         });
         last.unwrap_or(self.all_commands)
     }
@@ -412,8 +416,11 @@ fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), Modi
 }
 
 /// Returns whether a rule matches a command with these arguments.
-fn rule_matches(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
-    let parent = row.parent_name();
+fn rule_matches(
+    name: &str,
+    (row, parent): (&CommandSpec, Option<&str>),
+    args: Arguments<'_>,
+) -> bool {
     if name.starts_with('@') {
         let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));
         return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));
