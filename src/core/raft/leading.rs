@@ -381,6 +381,10 @@ impl Raft {
     /// the leader's own term (Raft paper, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let Some(leading) = &self.leading else { return };
+        let settled = self.local.policy.synced_commit.min(self.local.log.committed());
+        if settled >= self.local.log.end().index {
+            return;
+        }
         let needed = majority(self.local.election.voters().len());
         inject_bug!(self.local, CommitsWithoutQuorum, needed = 1);
         let synced = leading.held_at(&self.local, Level::Always, needed);
