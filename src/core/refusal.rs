@@ -191,8 +191,8 @@ impl Refusal {
             Refusal::ReadTimeout => "the read did not reach its quorum in time",
             Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
             Refusal::MemoryLimit => {
-                "the memory limit (--memory-max) is reached, not applied; delete keys or raise it, \
-                 or drop a search index"
+                "the memory limit (--memory-max) is reached or the write exceeds it, not applied; \
+                 delete keys or raise it, or drop a search index"
             }
             Refusal::DatabaseLimit => {
                 "the limit of the database (--database-limits) is reached, not applied; delete \
