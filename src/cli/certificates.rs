@@ -57,9 +57,16 @@ pub(super) enum CertificatesError {
     Exists(PathBuf),
     #[error("{path}: cannot load the CA certificate and key: {source}")]
     CertificateAuthority { path: PathBuf, source: SigningError },
+    #[error("{0}: the key does not belong to ca.crt; put back the key that was made with it")]
+    ForeignKey(PathBuf),
     #[error("--host '{}': give a name or an address, without a port", .0.escape_debug())]
     Host(String),
-    #[error("--user '{}': not a valid user name", .0.escape_debug())]
+    #[error("{0} is missing; use the directory that has both ca.crt and ca.key as --dir")]
+    Missing(PathBuf),
+    #[error(
+        "--user '{}': not a valid user name; use no space, no / and no leading dot",
+        .0.escape_debug()
+    )]
     User(String),
     #[error("cannot sign the certificate: {0}")]
     Signing(SigningError),
@@ -170,13 +177,18 @@ fn authority(
         );
         return Ok(authority);
     }
+    if let Some(path) = [&certificate, &key].into_iter().find(|path| !path.exists()) {
+        return Err(CertificatesError::Missing(path.clone()));
+    }
     let read = |path: &Path| {
         fs::File::open(path)
             .and_then(|file| io::read_to_string(utf8(file)))
             .map_err(|source| CertificatesError::File { path: path.to_owned(), source })
     };
-    CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?)
-        .map_err(|source| CertificatesError::CertificateAuthority { path: key, source })
+    match CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?) {
+        Ok(authority) => authority.ok_or(CertificatesError::ForeignKey(key)),
+        Err(source) => Err(CertificatesError::CertificateAuthority { path: key, source }),
+    }
 }
 
 fn paths(directory: &Path, name: &str) -> [PathBuf; 2] {

@@ -7,7 +7,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+
+use crate::certificate::parse;
 
 pub use rcgen::Error as SigningError;
 
@@ -67,13 +70,22 @@ impl CertificateAuthority {
         Ok((CertificateAuthority { issuer: Issuer::new(params, key) }, certified))
     }
 
-    /// Loads a CA from its certificate and key in PEM form.
+    /// Loads a CA from its certificate and key in PEM form. Returns `None` if the key belongs to
+    /// another certificate.
     ///
     /// # Errors
     /// The texts are not a valid CA certificate and key.
-    pub fn from_pem(certificate: &str, key: &str) -> Result<CertificateAuthority, SigningError> {
-        let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
-        Ok(CertificateAuthority { issuer })
+    pub fn from_pem(
+        certificate: &str,
+        key: &str,
+    ) -> Result<Option<CertificateAuthority>, SigningError> {
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes());
+        let (der, key) =
+            (der.map_err(|_| SigningError::CouldNotParseCertificate)?, KeyPair::from_pem(key)?);
+        let parsed = parse(&der).ok_or(SigningError::CouldNotParseCertificate)?;
+        let is_own = *parsed.public_key().subject_public_key.data == *key.public_key_raw();
+        let issuer = Issuer::from_ca_cert_der(&der, key)?;
+        Ok(is_own.then_some(CertificateAuthority { issuer }))
     }
 
     /// Generates a key and issues a certificate for it.
@@ -127,6 +139,13 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ca_loads_only_with_its_own_key() {
+        let [one, other] = [(); 2].map(|()| CertificateAuthority::new(days_from_now(1)).unwrap().1);
+        let loads = |key| CertificateAuthority::from_pem(&one.certificate, key).unwrap().is_some();
+        assert_eq!([loads(&one.key), loads(&other.key)], [true, false]);
+    }
 
     #[test]
     fn keys_have_the_curve_with_the_fastest_handshake() {
