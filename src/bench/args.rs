@@ -21,8 +21,8 @@ use super::sizes::ValueSizes;
 /// group, and each sends only the keys of its group. A MOVED stops the run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Comma-separated addresses or redis:// URLs; connections are spread over them. Any workload
-    /// but --get alone, without --preload, goes to the leader of their cluster
+    /// Comma-separated addresses or redis:// URLs; connections are spread over them. A workload
+    /// that writes, preloads or has --command goes to the leader of their cluster
     #[arg(long, env = "KVORUM_SERVERS", hide_env_values = true)]
     #[arg(value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:6379")]
     pub servers: Vec<String>,

@@ -192,7 +192,7 @@ impl Refusal {
             Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
             Refusal::MemoryLimit => {
                 "the memory limit (--memory-max) is reached or the write exceeds it, not applied; \
-                 delete keys or raise it, or drop a search index"
+                 delete keys, raise the limit, or drop a search index"
             }
             Refusal::DatabaseLimit => {
                 "the limit of the database (--database-limits) is reached, not applied; delete \

@@ -381,6 +381,7 @@ impl Raft {
     /// the leader's own term (Raft paper, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let Some(leading) = &self.leading else { return };
+        // At a relaxed level, the synced commit index still rises after the commit.
         let settled = self.local.policy.synced_commit.min(self.local.log.committed());
         if settled >= self.local.log.end().index {
             return;

@@ -375,6 +375,17 @@ fn a_burst_that_exceeds_the_free_memory_gets_that_of_shortened_documents() {
 }
 
 #[test]
+fn a_write_that_exceeds_the_limit_of_a_cache_evicts_nothing() {
+    let memory_max = Some(LIMIT as u64);
+    let mut cache = Cache::with(NodeConfig { memory_max, evict: Evict::Lru, ..lone_config() });
+    cache.write(0, "SET small 1");
+    let outcome = cache.try_append(0, &format!("SET large {}", "x".repeat(LIMIT)));
+    assert!(matches!(outcome, WriteOutcome::Refused(_)), "{outcome:?}");
+    cache.settle();
+    assert_eq!(cache.keys(0), 1);
+}
+
+#[test]
 fn the_loss_of_a_field_that_is_not_indexed_does_not_raise_the_limit() {
     let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
     cache.write(0, CREATE);

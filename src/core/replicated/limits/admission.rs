@@ -64,15 +64,17 @@ pub(crate) fn check_limits(
 }
 
 /// Whether a write may need the index memory that an unapplied entry frees. The limit of its batch
-/// would count that memory as used.
+/// would count that memory as used. While more memory is free than the indexes have, the wait would
+/// only cost the followers' clients a round trip.
 fn may_need_index_memory(replicated: &ReplicatedState, command: &Command<'_>) -> bool {
     let gauges = replicated.gauges();
-    let is_notable = |it: Gauge| {
-        it.resource != Resource::Disk && gauges.indexing().bytes() > it.estimated_bytes_max()
+    let index_bytes = gauges.indexing().bytes();
+    let is_near = |it: Gauge| {
+        it.resource != Resource::Disk && it.used + index_bytes > it.max && !gauges.can_evict(it)
     };
-    gauges.checked().any(is_notable)
-        && may_store_more(&command.op)
-        && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::Reserve
+    index_bytes > 0
+        && gauges.checked().any(is_near)
+        && MemoryNeed::of(&command.op, NEWEST, None) > MemoryNeed::None
 }
 
 /// Returns how many more bytes of writes pass [`check_limits`], whatever their commands are. They
@@ -84,7 +86,7 @@ pub(crate) fn unchecked_bytes(replicated: &ReplicatedState) -> usize {
     }
     let free = gauges.checked().map(|it| gauges.with_build(it)).map(|(gauge, can_evict)| {
         let end = if can_evict { gauge.margin_end() } else { gauge.max };
-        end.saturating_sub(gauge.projected(gauges.pending_bytes()))
+        end.saturating_sub(gauge.projected(gauges.pending_bytes())).min(gauge.max)
     });
     free.min().and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
 }
@@ -141,6 +143,14 @@ fn check_gauge(
     }
     let bytes = || command.encoded_len() as u64;
     let (with_build, can_evict) = gauges.with_build(gauge);
+    // Eviction would delete every other key for such a write, and then the key itself.
+    if can_evict
+        && resource == Resource::Memory
+        && bytes() > gauge.max
+        && MemoryNeed::of(&command.op, NEWEST, None) == MemoryNeed::Always
+    {
+        return Err(Refusal::MemoryLimit.into());
+    }
     let fits = with_build.fits(can_evict, gauges.unapplied_bytes(), bytes);
     let shortened = gauges.indexing().shortened_bytes();
     if shortened > gauge.estimated_bytes_max() && resource != Resource::Disk {
@@ -273,8 +283,8 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    // Admission makes a write wait if it may need the memory of shortened documents. It cannot
-    // foresee that a burst takes all the free memory, and such writes must not fail either.
+    // The limit counts the memory of shortened documents as free, so that an admitted burst does
+    // not fail when it is applied. Near the limit, admission waits until that memory is freed.
     let lasting = gauges.checked().map(|it| gauges.without_reclaimable(it, u64::MAX));
     for (gauge, evicts) in lasting.map(|it| gauges.with_build(it)) {
         let Gauge { used, max, .. } = gauge;

@@ -49,8 +49,7 @@ pub(crate) struct IndexBuilds {
     initial_data_bytes: u64,
     /// The size that this leader has last written to the log.
     logged_bytes: Option<u64>,
-    /// The largest size of the indexes since this leader has recorded one, while a limit has paused
-    /// them.
+    /// The peak size of the paused indexes since this leader's last record.
     paused_bytes: u64,
 }
 
@@ -221,6 +220,7 @@ impl ReplicatedState {
     fn record_index_bytes(&mut self) {
         if !self.is_ready() {
             self.index_builds.logged_bytes = None;
+            self.index_builds.paused_bytes = 0;
             return;
         }
         let (gauges, builds) = (self.gauges(), &self.index_builds);
@@ -246,7 +246,7 @@ impl ReplicatedState {
             let call = Record::IndexBytes.call(bytes.to_string(), &mut scratch);
             let index = self.push_own(&Command::new(Op::Call(call)));
             self.index_builds.logged_bytes = Some(index.map_or(former, |_| bytes));
-            self.index_builds.paused_bytes = index.map_or(peak, |_| 0);
+            self.index_builds.paused_bytes = index.map_or(peak, |_| peak.min(present));
         }
     }
 

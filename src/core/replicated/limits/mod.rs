@@ -228,8 +228,10 @@ impl Gauges<'_> {
             Resource::Floor => flushed.size(Size::Data),
             Resource::Disk => return gauge,
         };
-        let shortened = Indexing::of(store).shortened_bytes().min(shortened_max);
-        let freed = freed + Indexing::of(store).deleted_bytes() + shortened;
+        let indexing = Indexing::of(store);
+        let shortened = indexing.shortened_bytes().min(shortened_max);
+        // A document that is shortened and then deleted counts twice.
+        let freed = freed + (indexing.deleted_bytes() + shortened).min(indexing.bytes());
         Gauge { used: gauge.used.saturating_sub(freed), ..gauge }
     }
 
