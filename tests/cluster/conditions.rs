@@ -402,6 +402,9 @@ fn commit_stalled(condition: Condition) {
     let (mut ward, relays) = with_relays();
     // Without node 3, no other node could lead.
     ward.cluster.kill(3);
+    // The late commit of an earlier, short entry would end the condition.
+    assert_eq!(ask(&mut ward.resp(1), "SET earlier 1"), "+OK");
+    ward.cluster.wait_until_applied(&[1, 2]);
     relays[1..].iter().for_each(Relay::hold_large_packets);
     assert!(ask(&mut ward.resp(1), &format!("SET large {}", "v".repeat(500_000))).starts_with('-'));
     ward.check(condition);
