@@ -393,8 +393,7 @@ impl CommandSpec {
 
     /// `client` of `client|id`.
     pub(crate) fn parent_name(&self) -> Option<&'static str> {
-        // Names are short, so a loop is faster than a search.
-        self.name.bytes().position(|byte| byte == b'|').map(|end| &self.name[..end])
+        self.name.split_once('|').map(|(parent, _)| parent)
     }
 
     /// `id` of `client|id`.

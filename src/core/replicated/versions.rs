@@ -199,10 +199,8 @@ impl ReplicatedState {
         let version = self.versions().common();
         if version > proposed {
             let secret = self.state.store.secret().0.to_le_bytes();
-            if self
-                .push_own(&Command::new(Op::Raise { version, secret: &secret, nonce: None }))
-                .is_some()
-            {
+            let raise = Command::new(Op::Raise { version, secret: &secret, nonce: None });
+            if self.push_own(&raise).is_some() {
                 self.version_state.raised = version;
             }
         }

@@ -226,8 +226,8 @@ impl ReplicatedState {
         let (gauges, builds) = (self.gauges(), &self.index_builds);
         let (stage, present) = (builds.stage, gauges.indexing().bytes());
         let former = builds.logged_bytes.unwrap_or_else(|| gauges.recorded_bytes());
-        let is_paused = gauges.indexing().statuses().any(|it| it.is_paused)
-            && gauges.exceeded_limit().is_some();
+        let is_paused = gauges.exceeded_limit().is_some()
+            && gauges.indexing().statuses().any(|it| it.is_paused);
         let peak = if is_paused { builds.paused_bytes.max(present) } else { 0 };
         self.index_builds.paused_bytes = peak;
         // The size of an index that a limit has paused is not what it needs. It would also grow
