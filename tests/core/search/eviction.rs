@@ -344,14 +344,32 @@ fn writes_get_the_index_memory_of_deleted_or_shortened_documents() {
 }
 
 #[test]
-fn no_write_waits_for_shortened_documents_far_from_the_limit() {
+fn no_plain_write_waits_for_shortened_documents_far_from_the_limit() {
     let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
     cache.write(0, CREATE);
     cache.store_documents(0..60);
     cache.settle();
     cache.write(0, "EVAL `for key = 0, 59 do redis.call('HSET', key, 't', 1) end` 0");
     assert!(Indexing::of(cache.node.store()).shortened_bytes() > LIMIT as u64 / 16);
-    assert_eq!(cache.append(0, "SETRANGE new 900000 x"), 0);
+    assert_eq!(cache.append(0, &format!("SET new {}", "x".repeat(900_000))), 0);
+}
+
+#[test]
+fn an_estimate_of_shortened_documents_lets_no_burst_exceed_a_distant_limit() {
+    let mut cache = Cache::with(NodeConfig { memory_max: Some(LIMIT as u64), ..lone_config() });
+    cache.write(0, CREATE);
+    cache.store_documents(0..100);
+    let add = "redis.call('HSET', key, 'raw', string.rep('x', 9000))";
+    cache.write(0, &format!("EVAL `for key = 0, 99 do {add} end` 0"));
+    cache.settle();
+    cache.write(0, "EVAL `for key = 0, 99 do redis.call('HDEL', key, 'raw') end` 0");
+    let shortened = usize::try_from(Indexing::of(cache.node.store()).shortened_bytes()).unwrap();
+    assert!((LIMIT / 8..LIMIT - cache.bytes()).contains(&shortened), "{shortened}");
+    for key in 0..LIMIT / 260_000 {
+        cache.append(0, &format!("SETRANGE new{key} 260000 x"));
+    }
+    cache.run_until_idle();
+    assert!((LIMIT..LIMIT / 16 * 17).contains(&cache.bytes()), "{}", cache.bytes());
 }
 
 #[test]

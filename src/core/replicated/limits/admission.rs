@@ -152,12 +152,12 @@ fn check_gauge(
         return Err(Refusal::MemoryLimit.into());
     }
     let fits = with_build.fits(can_evict, gauges.unapplied_bytes(), bytes);
-    let shortened = gauges.indexing().shortened_bytes();
-    if shortened > gauge.estimated_bytes_max() && resource != Resource::Disk {
-        // Freeing it can take seconds, so no write waits while the free memory is the larger
-        // amount. The limit of the batch then counts it as free.
-        let is_near = with_build.used + shortened > gauge.max;
-        let may_exceed = !fits || is_near && may_store_more(&command.op);
+    if gauges.indexing().shortened_bytes() > gauge.estimated_bytes_max()
+        && resource != Resource::Disk
+    {
+        // That memory is an estimate. A limit that counted it as free could be exceeded for good,
+        // and one that did not could refuse a burst of writes that fits.
+        let may_exceed = !fits || may_store_more(&command.op);
         Delay::Freeing.wait_if(may_exceed && need_of(replicated, command) > MemoryNeed::Reserve)?;
     }
     if fits { Ok(()) } else { check_at_limit(replicated, gauge, can_evict, command) }
@@ -283,9 +283,8 @@ fn limit_of_gauges(replicated: &ReplicatedState) -> (MemoryLimit, Resource) {
     let mut data_max =
         replicated.limits.disk.filter(|_| !replicated.limits.is_near).unwrap_or(u64::MAX);
     let (mut resource, mut floor_max, mut can_evict) = (Resource::Disk, None, true);
-    // The limit counts the memory of shortened documents as free, so that an admitted burst does
-    // not fail when it is applied. Near the limit, admission waits until that memory is freed.
-    let lasting = gauges.checked().map(|it| gauges.without_reclaimable(it, u64::MAX));
+    let lasting =
+        gauges.checked().map(|it| gauges.without_reclaimable(it, it.estimated_bytes_max()));
     for (gauge, evicts) in lasting.map(|it| gauges.with_build(it)) {
         let Gauge { used, max, .. } = gauge;
         can_evict &= evicts;
