@@ -44,8 +44,13 @@ pub(super) struct NewFlags {
 
     /// Validity of the new certificates in days
     #[arg(long, value_name = "N", default_value_t = 730,
-          value_parser = clap::value_parser!(u32).range(1..=3650))]
+          value_parser = days)]
     days: u32,
+}
+
+fn days(text: &str) -> Result<u32, &'static str> {
+    let days = text.parse().ok().filter(|days| (1..=3650).contains(days));
+    days.ok_or("expected a number of days from 1 to 3650")
 }
 
 /// The reason that no certificate was created.
@@ -55,7 +60,7 @@ pub(super) enum CertificatesError {
     File { path: PathBuf, source: io::Error },
     #[error("{0}: the file exists, and nothing is overwritten; move it away first")]
     Exists(PathBuf),
-    #[error("{path}: cannot load the CA certificate and key: {source}")]
+    #[error("{path}: cannot load this file of the CA ({source}); put back the original")]
     CertificateAuthority { path: PathBuf, source: SigningError },
     #[error("{0}: the key does not belong to ca.crt; put back the key that was made with it")]
     ForeignKey(PathBuf),
@@ -187,7 +192,11 @@ fn authority(
     };
     match CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?) {
         Ok(authority) => authority.ok_or(CertificatesError::ForeignKey(key)),
-        Err(source) => Err(CertificatesError::CertificateAuthority { path: key, source }),
+        Err(source) => {
+            let path =
+                if source == SigningError::CouldNotParseCertificate { certificate } else { key };
+            Err(CertificatesError::CertificateAuthority { path, source })
+        }
     }
 }
 
@@ -220,4 +229,20 @@ fn write(directory: &Path, name: &str, certified: &Certified) -> Result<(), Cert
         .map_err(|source| CertificatesError::File { path, source })?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_of_the_ca_is_reported_under_its_own_name() {
+        for name in ["ca.crt", "ca.key"] {
+            let directory = tempfile::tempdir().unwrap();
+            authority(directory.path(), &mut String::new()).unwrap();
+            fs::write(directory.path().join(name), "damaged").unwrap();
+            let error = authority(directory.path(), &mut String::new()).err().unwrap().to_string();
+            assert!(error.contains(&format!("{name}: cannot load")), "{error}");
+        }
+    }
 }

@@ -151,9 +151,10 @@ impl Error {
         if self.0.kind == ErrorKind::OutcomeUnknown {
             self.0.kind = ErrorKind::NotApplied;
             // The server's message states that the preparing request may still be applied.
-            self.0.message = self.0.message.map(|_| {
-                "the cluster did not confirm a session or a lease for the call".to_owned()
-            });
+            self.0.message = self
+                .0
+                .message
+                .map(|_| "the cluster did not reply in time, before the call was sent".to_owned());
         }
         self
     }
