@@ -77,6 +77,16 @@ groups:
             It cannot become the leader until it catches up. Compare its disk (kvorum_log_sync_duration_seconds) and its
             network with the leader's.
 
+      - alert: KvorumReplicaBehind
+        expr: kvorum_data_age_seconds > 30
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind{{ with $labels.group }} (group {{ . }}){{ end }}"
+          description: >-
+            If it is a standby, a disaster would lose the writes of that time. Check its disk, and its network to the
+            leader. It catches up by itself.
+
       - alert: KvorumElections
         expr: max by (job, group) (increase(kvorum_term[15m])) > 3
         labels: { severity: warning }

@@ -122,7 +122,7 @@ const UNSAFE: [&str; 23] = [
 ];
 
 /// The only code that may use the `Rules` of a cluster version.
-const USES_RULES: [&str; 18] = [
+const USES_RULES: [&str; 19] = [
     // The state machine, and two callers that pass rules to its functions.
     "protocol/src/cluster_version.rs",
     "src/collections/",
@@ -144,6 +144,7 @@ const USES_RULES: [&str; 18] = [
     // The raising of the version, and the upgrade from the previous release.
     "src/core/replicated/versions.rs",
     "src/core/raft/member_versions.rs",
+    "src/machine/connection.rs",
 ];
 
 /// A file is one concept. Its unit tests do not count.

@@ -288,6 +288,10 @@ rules! {
         checks_sets_on_apply,
         /// A leader's probe, and a snapshot, have the checksums that identify terms.
         probes_with_checksums,
+        /// A leader lends parts of its read lease to the other members.
+        gives_grants,
+        /// The controller moves the voters off a machine that has become a learner.
+        demotes_machines,
     }
 }
 

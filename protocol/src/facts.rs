@@ -118,6 +118,8 @@ pub struct ServerFacts<'a> {
     pub value_bytes_max: usize,
     /// Whether the node is still replaying its log. Until then it serves only this status.
     pub loading: bool,
+    /// The zone of its machine.
+    pub zone: Option<&'a str>,
 }
 
 /// The fsync policy, which decides when a write counts as durable.

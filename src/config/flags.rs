@@ -413,8 +413,8 @@ pub struct ServeFlags {
     #[arg(long, value_name = "US", help_heading = "Performance")]
     pub busy_poll_us: Option<String>,
 
-    /// Let the leader answer linearizable reads without contacting a follower; a failover and a
-    /// start then take about this long; from 30 to 2000, on all voters [default: 0, no lease]
+    /// Let each member answer linearizable reads without contacting another; a failover and a
+    /// start then take about this long; from 30 to 2000, on all members [default: 0, no lease]
     #[arg(long, value_name = "MS", help_heading = "Performance")]
     pub read_lease_ms: Option<String>,
 

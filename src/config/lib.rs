@@ -195,6 +195,8 @@ pub struct Config {
     pub quorum_timeout_ms: u64,
     /// The duration of the read lease, if there is one.
     pub read_lease: Option<Duration>,
+    /// The zone of its machine.
+    pub zone: Option<String>,
     /// How a node that is not the leader serves RESP writes.
     pub follower_writes: FollowerWrites,
     /// Whether the client port of every node that forwards writes reports the role `master`.
@@ -403,6 +405,7 @@ impl Config {
             read_quorum: given(raw, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
             quorum_timeout_ms: number(raw, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
             read_lease: given(raw, "read_lease_ms", value::read_lease)?.flatten(),
+            zone: given(raw, "zone", value::name)?,
             follower_writes,
             reports_master: given(raw, "report_role", reports_master)?.unwrap_or(false),
             spread_leaders: given(raw, "spread_leaders", value::boolean)?.unwrap_or(true),

@@ -24,8 +24,6 @@ pub struct MachineSettings {
     pub listed: Vec<Member>,
     /// The settings that all machines must agree on.
     pub policy: Policy,
-    /// Its zone.
-    pub zone: Option<String>,
     /// The name or the URL of the StatefulSet whose pod it is.
     pub stateful_set: Option<String>,
     /// The file with the secret of the machines, if one is configured.
@@ -95,7 +93,6 @@ impl MachineSettings {
         let base = Config { processes, ..base }.within(&raw, limits);
         Ok(Some(MachineSettings {
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
-            zone: given(&raw, "zone", value::name)?,
             stateful_set,
             values: raw.into_values(),
             base,

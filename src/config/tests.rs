@@ -97,6 +97,7 @@ fn the_defaults_are_as_documented() {
         read_quorum: Quorum::Majority,
         quorum_timeout_ms: 5000,
         read_lease: None,
+        zone: None,
         follower_writes: FollowerWrites::default(),
         reports_master: false,
         spread_leaders: true,

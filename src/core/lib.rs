@@ -30,7 +30,8 @@
 //! # The path of a GET
 //! [`Node::read`] (`requests/reads.rs`) replies from the store immediately on a single node or with
 //! R = 1. A cluster's leader also reads immediately, but holds the reply until it has confirmed
-//! its leadership. A follower requests a read index and waits until it has applied it.
+//! its leadership. A follower requests a read index and waits until it has applied it, unless a
+//! grant lets it answer by itself (`requests/local_reads.rs`).
 //!
 //! # Snapshots
 //! A snapshot of the state at one index is written while later entries are applied.
@@ -73,8 +74,8 @@ pub use node::{
 pub use options::{DryRunOutcome, Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedRequest};
 pub use raft::{
-    Ballot, ChangeRefusal, ClockJump, ClusterEvent, DirtyFlag, Election, EntryId, EventKind,
-    EventReason, Fetch, Formation, Health, HealthReport, Keepalive, Leadership, LogEnd,
+    Ballot, ChangeRefusal, ClockJump, ClusterEvent, Coverage, DirtyFlag, Election, EntryId,
+    EventKind, EventReason, Fetch, Formation, Health, HealthReport, Keepalive, Leadership, LogEnd,
     MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, ReadLease, Record,
     SnapshotFetch, SnapshotPart, SyncSetting, SyncState, TermCrcs, TransferError, Violation,
     majority, reached_by,
@@ -84,6 +85,7 @@ pub use refusal::{DocumentBound, Refusal};
 pub use replicated::{ReplicatedState, SnapshotWalk, Versions, limits};
 pub use requests::admission::AdmissionState;
 pub use requests::authorization::{Authentication, Principal, UndecidedUsers};
+pub use requests::local_reads::{FollowerRead, ReadPath, ReadPaths, ReadScope};
 pub use requests::replica_wait::Wait;
 pub use requests::runs::Run;
 pub use salvage::SalvagedState;

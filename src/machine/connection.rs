@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_client::{Options, Value};
 use kvorum_core::shards::FORMING;
 use kvorum_placement::{Group, Member, Placement, Report, Survey};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_6, Rules};
 use kvorum_protocol::shards::{Message as _, ROOT, Status};
 use kvorum_protocol::{MembersLine, Quorum};
 
@@ -136,6 +137,18 @@ impl Connection {
         Ok((survey, status))
     }
 
+    /// Fails unless all machines can move the voters off a demoted one.
+    pub fn check_demotes(&self) -> Result<(), Error> {
+        let version = self.root.report()?.extension.cluster_version;
+        if Rules::of(version.try_into().unwrap_or(u16::MAX)).demotes_machines {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "this needs cluster version {RELEASE_0_1_6}, but the store has {version}; upgrade all \
+             machines, without --hold-cluster-version"
+        )))
+    }
+
     /// Reads the placement, and surveys its groups.
     pub fn observe(&mut self) -> Result<(Placement, Survey), Error> {
         let placement = self.read()?.required()?.clone();
@@ -152,6 +165,39 @@ impl Connection {
         let name = format!("group {}", group.number);
         report(&Remote::new(self.seeds.options.clone(), servers, name)?, group)
     }
+}
+
+/// Fails unless these machines exist and respond, and are enough for the voters or all that
+/// respond. This needs no leader.
+pub fn check_running(seeds: &Seeds, ids: &[u32]) -> Result<(), Error> {
+    let options = Options { read_quorum: Some(Quorum::Count(1)), ..seeds.options.clone() };
+    let remote =
+        |servers: &[String]| Remote::new(options.clone(), servers, format!("group {ROOT}"));
+    let any = remote(&seeds.servers)?;
+    let placement = seeds.servers.iter().find_map(|server| {
+        let cluster = any.report_of(server).ok()?.status.group.cluster;
+        remote(std::slice::from_ref(server)).ok()?.placement(cluster).ok()?.1
+    });
+    let placement = placement.ok_or_else(|| {
+        Error::Refused("no machine responds; name the first port of one in --servers".to_owned())
+    })?;
+    for id in ids {
+        let refused = |cause| Error::Refused(format!("machine {id} {cause}; nothing has changed"));
+        let machine =
+            placement.machine(*id).ok_or_else(|| refused("is not in the store".into()))?;
+        any.report_of(&machine.client).map_err(|it| refused(format!("does not respond ({it})")))?;
+    }
+    let (named, mut others): (Vec<_>, Vec<_>) =
+        placement.machines.iter().partition(|it| ids.contains(&it.id));
+    others.retain(|it| named.len() < placement.voters() && any.report_of(&it.client).is_ok());
+    if let Some(other) = others.first() {
+        return Err(Error::Refused(format!(
+            "--voters is {}, so also name machine {}, which is running; nothing has changed",
+            placement.voters(),
+            other.id
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the report of a group's leader, after checking that it is from that group.

@@ -208,7 +208,9 @@ impl Placement {
     /// Whether a group's voter on a machine must move. The leadership of a group with one voter can
     /// only move together with that voter.
     pub(crate) fn loses_voter(&self, group: &Group, machine: &Machine) -> bool {
-        machine.is_vacating() || machine.state() == State::Drained && self.voters_of(group) == 1
+        machine.is_vacating()
+            || machine.is_learner
+            || machine.state() == State::Drained && self.voters_of(group) == 1
     }
 
     /// Describes a setting of the policy in which the machines differ.

@@ -32,6 +32,7 @@ mod limits;
 mod plan;
 mod record;
 mod requests;
+mod roles;
 mod space;
 mod survey;
 mod waits;

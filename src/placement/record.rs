@@ -180,7 +180,7 @@ pub struct Member {
 pub enum Goal {
     /// A voter.
     Voter = 0,
-    /// A learner. Outside the root, only the operator promotes it.
+    /// A learner. Outside the root, only a request or a demoted voter causes its promotion.
     Learner = 1,
     /// None.
     Leaving = 2,
@@ -437,10 +437,11 @@ impl Group {
         }
     }
 
-    /// Discards the voter on a machine.
-    pub(crate) fn release(&mut self, machine: u32) {
-        let goal = if self.number == ROOT { Goal::Learner } else { Goal::Leaving };
-        self.set_goal(machine, goal, None);
+    /// Discards the voter on a machine, or makes it a learner if the machine should have one.
+    pub(crate) fn release(&mut self, machines: &[Machine], machine: u32) {
+        let is_for_learners = |it: &Machine| it.id == machine && it.is_learner && !it.is_vacating();
+        let stays = self.number == ROOT || machines.iter().any(is_for_learners);
+        self.set_goal(machine, if stays { Goal::Learner } else { Goal::Leaving }, None);
     }
 }
 

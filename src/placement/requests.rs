@@ -9,6 +9,7 @@ use kvorum_protocol::limits::MEMBERS_MAX;
 use crate::forecast::Forecast;
 use crate::health::{listed, needs_machine, warnings};
 use crate::record::{Goal, Machine, Placement, Policy, Stage, State, overlap};
+use crate::roles::check_demotions;
 use crate::space::Space;
 use crate::survey::{Survey, is_fault};
 
@@ -26,6 +27,10 @@ pub enum Request {
     ReplaceMember(u32, u32),
     /// Lets the learners on a machine become voters.
     Promote(u32),
+    /// Moves the voters of these machines to the others, and keeps their members as learners.
+    Demote(Vec<u32>),
+    /// Moves all voters to these machines, and demotes the others.
+    Switch(Vec<u32>),
     /// Moves the leaders away from a machine.
     Drain(u32),
     /// Makes a drained or leaving machine active.
@@ -70,6 +75,9 @@ impl Request {
                 return Err(obstacle(&forecast, ids[0]));
             }
         }
+        if let Request::Demote(_) | Request::Switch(_) = self {
+            check_demotions(before, survey, &forecast)?;
+        }
         if let Request::Drain(id) = self {
             check_drain(&forecast, *id)?;
         }
@@ -92,6 +100,8 @@ impl Request {
             Request::Resume(id) => after.set_state(*id, State::Active, None)?,
             Request::ReplaceMember(id, group) => after.discard(survey, *id, *group)?,
             Request::Promote(id) => after.promote(survey, *id)?,
+            Request::Demote(ids) => ids.iter().try_for_each(|id| after.demote(*id))?,
+            Request::Switch(ids) => after.switch(survey, ids)?,
             Request::Remove(ids) => {
                 vacated.extend(ids.iter().filter(|id| !before.removed.contains(id)));
                 vacated.iter().try_for_each(|id| after.set_state(*id, State::Leaving, None))?;
@@ -245,7 +255,7 @@ fn obstacle(Forecast { placement, survey, .. }: &Forecast, id: u32) -> String {
 }
 
 impl Placement {
-    fn known(&self, id: u32) -> Result<&Machine, String> {
+    pub(crate) fn known(&self, id: u32) -> Result<&Machine, String> {
         let unknown = || format!("the store has no machine {id}; see `kvorum machine list`");
         self.machine(id).ok_or_else(unknown)
     }
@@ -276,20 +286,6 @@ impl Placement {
         }
     }
 
-    /// A group that then has too many voters drops the one that fits least.
-    fn promote(&mut self, survey: &Survey, id: u32) -> Result<(), String> {
-        let machine = self.known(id)?.clone();
-        if machine.is_vacating() || !survey.reachable(self).contains(&id) {
-            return Err(format!(
-                "machine {id} is leaving or unreachable; resume or start it first"
-            ));
-        }
-        let groups = self.groups.iter_mut().skip(usize::from(!machine.is_learner));
-        groups.filter(|it| it.has_learner_on(id)).for_each(|it| it.set_goal(id, Goal::Voter, None));
-        self.put_machine(Machine { is_learner: false, ..machine });
-        Ok(())
-    }
-
     fn add(&mut self, new: &Machine, policy: &Policy) -> Result<(), String> {
         let id = new.id;
         if let Some(old) = self.machine(id) {
@@ -311,7 +307,7 @@ impl Placement {
                     Err(format!("machine {id} is leaving; `kvorum machine resume {id}` keeps it"))
                 }
                 _ if new.is_learner && !old.is_learner => Err(format!(
-                    "machine {id} already takes voters; remove it, and then add it with --learner"
+                    "machine {id} already takes voters; run `kvorum machine demote {id}`"
                 )),
                 _ => Ok(()),
             };

@@ -19,6 +19,7 @@ mod large_values;
 mod libraries;
 mod limits;
 mod listeners;
+mod local_reads;
 mod long_commands;
 mod machines;
 mod many_keys;

@@ -11,6 +11,7 @@ mod golden;
 mod key_indexes;
 mod leases;
 mod linearizability;
+mod local_reads;
 mod long_strings;
 mod memory;
 mod model;

@@ -25,6 +25,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvorumNodeDown", severity="warning"}', value: 1 }
 
+  - name: a standby is behind
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_data_age_seconds{job="kvorum", instance="a"}', values: 0+15x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumReplicaBehind", severity="warning"}', value: 1 }
+
   - name: one node has a full disk
     interval: 15s
     input_series:

@@ -166,6 +166,7 @@ pub fn to_theirs(
         | Message::StateHashReply { .. }
         | Message::StateDiffers { .. }
         | Message::Lease(_)
+        | Message::Grant(_)
         | Message::Durability(_)
         | Message::Time { .. }
         | Message::Clock { .. } => return Vec::new(),

@@ -86,7 +86,7 @@ fn bug() -> Option<Bug> {
         [&Bug::ALL[..], &Bug::OF_SHARDS, &Bug::OF_HEALTH, &Bug::OF_LIMITS, &Bug::OF_LINKS].concat();
     let all = [&all[..], &Bug::OF_DISASTERS, &Bug::OF_REBUILDS, &Bug::OF_READ_LEASES].concat();
     let all = [&all[..], &Bug::OF_SHORTCUTS, &Bug::OF_DURABILITY, &Bug::OF_CLOCKS].concat();
-    let all = [&all[..], &Bug::OF_FORMATION].concat();
+    let all = [&all[..], &Bug::OF_FORMATION, &Bug::OF_GRANTS].concat();
     let bug = all.iter().find(|bug| format!("{bug:?}") == name);
     Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kvorum_core::{
-    Answer, Node, NodeConfig, Now, Output, RaftRole, ReadContext, ReadOutcome, Reply, ReplyTo,
-    SessionBounds,
+    Answer, FollowerRead, Node, NodeConfig, Now, Output, RaftRole, ReadContext, ReadOutcome,
+    ReadScope, Reply, ReplyTo, SessionBounds,
 };
 use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::command::Call;
@@ -210,6 +210,12 @@ impl Test for Power {
             crate::world::requests::note_delays(node);
         }
         for (_, number, quorum) in world.test.reads.extract_if(.., |it| it.0 == place) {
+            let (key, mut scratch) = (number.to_le_bytes(), Vec::new());
+            let scope = ReadScope::Of(&Read::Get(&key));
+            let read = FollowerRead { scope, after: LogIndex(0), is_first: true };
+            let is_local =
+                node.uses_grant_for(Some(quorum)) && node.shortcuts().is_current_for(now, &read);
+            let quorum = if is_local { Quorum::Count(1) } else { quorum };
             let options = kvorum_core::Options { quorum: Some(quorum), timeout: None };
             let context = ReadContext {
                 to: READER.reply_to(number),
@@ -217,7 +223,6 @@ impl Test for Power {
                 hash: None,
                 options,
             };
-            let (key, mut scratch) = (number.to_le_bytes(), Vec::new());
             let outcome = node.read(now, &context, &Read::Get(&key), &mut scratch);
             world.test.writes[number as usize].is_missed |=
                 matches!(outcome, Ok(ReadOutcome::Ready(Response::NotFound, _)));

@@ -63,6 +63,11 @@ fn every_seeded_bug_of_a_read_lease_is_found() {
 }
 
 #[test]
+fn every_seeded_bug_of_a_grant_is_found() {
+    find_all(&Bug::OF_GRANTS, "sim/cluster/grant_witnesses.txt");
+}
+
+#[test]
 fn every_seeded_bug_of_a_shortcut_is_found() {
     find_all(&Bug::OF_SHORTCUTS, "sim/cluster/shortcut_witnesses.txt");
 }
@@ -94,7 +99,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::FollowerCountsInOldTerm => PINNED_SEEDS,
         Bug::ReadNotPinned | Bug::PinnedWriteResent => PINNED_SEEDS + LEASE_SEEDS,
         _ if Bug::OF_HEALTH.contains(&bug) => SICK_SEEDS,
-        _ if Bug::OF_READ_LEASES.contains(&bug) => LEASE_SEEDS,
+        _ if Bug::OF_READ_LEASES.contains(&bug) || Bug::OF_GRANTS.contains(&bug) => LEASE_SEEDS,
         _ if Bug::OF_FORMATION.contains(&bug) => crate::formation::SEEDS.start,
         _ if Bug::OF_LIMITS.contains(&bug) => crate::limits::SEEDS.start,
         _ if Bug::OF_SEARCH.contains(&bug) => crate::search::SEEDS.start,

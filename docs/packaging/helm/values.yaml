@@ -73,6 +73,9 @@ restore: ""
 # Further flags of `kvorum restore`, such as [--to-time, "2027-01-04T12:00:00Z"].
 restoreFlags: []
 
+# Whether the Service sends each client to the pods of its own zone. This needs Kubernetes 1.31.
+preferSameZone: false
+
 serviceAccount:
   # For example, the cloud role that may use the bucket.
   annotations: {}

@@ -92,6 +92,7 @@ pub mod kind {
     pub const DURABILITY: u8 = 0x2b;
     pub const TIME: u8 = 0x2c;
     pub const PROBE: u8 = 0x2d;
+    pub const GRANT: u8 = 0x2e;
 
     pub const DURABLE: u8 = 0x20;
 }
@@ -121,6 +122,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Handshake, kind::HELLO..=kind::REFUSED) => HANDSHAKE_FRAME_BYTES_MAX,
         (Phase::Open, kind::APPEND | kind::FORWARD) => PEER_FRAME_BYTES_MAX,
         (Phase::Open, kind::PROBE) => APPEND_HEAD_BYTES + 16,
+        (Phase::Open, kind::GRANT) => super::grant::GRANT_BYTES,
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
         (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,

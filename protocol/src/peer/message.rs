@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::durability::Durability;
 use super::forward::{Forward, ForwardReport};
+use super::grant::Grant;
 use crate::batch::Batch;
 use crate::types::{LogIndex, LogTimeMs, Term};
 
@@ -190,6 +191,8 @@ pub enum Message {
     },
     /// Obtains or grants the leader's read lease.
     Lease(Lease),
+    /// Lends a part of that lease. Sent only between members that accept cluster version 12.
+    Grant(Grant),
     /// Confirms entries before they are synced.
     Durability(Durability),
     /// The leader's log time. Sent only to a member that accepts cluster version 12.
@@ -288,6 +291,7 @@ impl Message {
             | Message::SnapshotChunk(SnapshotChunk { term, .. })
             | Message::SnapshotAck { term, .. }
             | Message::Lease(Lease { term, .. })
+            | Message::Grant(Grant { term, .. })
             | Message::Durability(Durability { term, .. })
             | Message::Time { term, .. }
             | Message::StateHashRequest { term, .. }

@@ -8,6 +8,7 @@
 mod durability;
 mod forward;
 pub mod frame;
+mod grant;
 pub mod handshake;
 mod introduction;
 mod message;
@@ -19,6 +20,7 @@ pub mod wire;
 
 pub use durability::{Durability, Level, Notice};
 pub use forward::{Forward, ForwardReport};
+pub use grant::{Grant, GrantRefusal, GrantStep};
 pub use introduction::Introduction;
 pub use message::{Append, Lane, Lease, Message, SnapshotChunk};
 pub use presence::{NamedClient, NamedClients, PRESENCE_BYTES_MAX, Presence, Row};

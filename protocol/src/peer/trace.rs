@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::durability::{Durability, Notice};
 use super::forward::{Forward, ForwardReport};
+use super::grant::Grant;
 use super::message::{Append, Lease, Message, SnapshotChunk};
 use crate::batch::Batch;
 use crate::types::NodeId;
@@ -113,6 +114,9 @@ impl fmt::Display for Trace<'_> {
                 f,
                 "LEASE term={term} from={from} promise={is_promise} duration_ms={duration_ms}"
             ),
+            Message::Grant(Grant { term, request, step, .. }) => {
+                write!(f, "GRANT term={term} from={from} request={request} {step}")
+            }
             Message::Durability(Durability { term, level, notice }) => {
                 write!(f, "DURABILITY term={term} from={from} level={} {notice}", level.name())
             }

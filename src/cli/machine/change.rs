@@ -1,5 +1,5 @@
-//! `kvorum machine add`, `remove`, `replace`, `drain` and `resume`. A command only records its
-//! request in the placement. The controller does the work, and the command follows it.
+//! The commands that change the machines. A command only records its request in the placement.
+//! The controller does the work, and the command follows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -28,6 +28,9 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
     let mut connection = Connection::open(flags.common.client.seeds()?)?;
+    if let Request::Demote(_) | Request::Switch(_) = request {
+        connection.check_demotes()?;
+    }
     let (mut confirmed, mut refused_at) = (None, None);
     loop {
         let mut stored = connection.read()?;
@@ -178,6 +181,9 @@ fn result(
 ) -> Result<Option<String>, Error> {
     let (leaving, arriving) = match request {
         Request::Drain(id) => return drained(placement, survey, *id),
+        Request::Demote(ids) | Request::Switch(ids) => {
+            return roles_changed(request, ids, placement, survey, forecast);
+        }
         Request::Add(new) => (&[][..], Some(new.id)),
         Request::Remove(ids) => (&ids[..], None),
         Request::Replace(id, Some(new)) if new.id != *id => {
@@ -203,6 +209,35 @@ fn result(
     let removed = (!leaving.is_empty()).then(|| format!("removed {}", listed("machine", leaving)));
     let active = arriving.map(|id| arrived(placement, survey, id));
     Ok(is_complete.then(|| Vec::from_iter(removed.into_iter().chain(active)).join("; ")))
+}
+
+/// Like [`result`], for a demotion or a switch of the machines `ids`.
+fn roles_changed(
+    request: &Request,
+    ids: &[u32],
+    placement: &Placement,
+    survey: &Survey,
+    forecast: &Forecast,
+) -> Result<Option<String>, Error> {
+    let is_switch = matches!(request, Request::Switch(_));
+    let is_undone = |it: &&Machine| match ids.contains(&it.id) {
+        true => it.is_learner == is_switch,
+        false => is_switch && !it.is_learner,
+    };
+    if let Some(machine) = placement.machines.iter().find(is_undone) {
+        return Err(undone(machine.id));
+    }
+    let has_moved = survey.groups(placement).all(|(group, report)| {
+        group.members.iter().all(|it| !(placement.host(it).is_learner && report.is_voter(it.id())))
+    });
+    let is_complete = has_moved
+        && placement.awaiting_demotion().is_empty()
+        && list::is_settled(placement, survey, forecast);
+    let machines = listed("machine", ids);
+    Ok(is_complete.then(|| match is_switch {
+        true => format!("all voters are on {machines}"),
+        false => format!("no voter is on {machines}"),
+    }))
 }
 
 /// Describes an active machine. The controller balances only while all machines are reachable.

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use clap::Subcommand;
 use kvorum_config::{is_wildcard, parse_name};
+use kvorum_machine::connection::check_running;
 use kvorum_machine::directory::members;
 use kvorum_placement::{Machine, Request};
 use kvorum_protocol::{Member, Role};
@@ -16,7 +17,7 @@ use kvorum_protocol::{Member, Role};
 use crate::Error;
 use crate::confirmation::ConfirmationFlags;
 use crate::output::warn;
-use crate::shard::Flags;
+use crate::shard::{Flags, rebuild};
 
 pub(super) use list::{is_formed, warnings};
 
@@ -55,6 +56,31 @@ pub(super) enum MachineCommand {
         /// The id of the machine
         id: u32,
     },
+    /// Turn machines into asynchronous replicas, which keep their data
+    ///
+    /// Their voters move to the other machines, and they get a learner of every group.
+    Demote {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The ids of the machines
+        #[arg(required = true, value_name = "ID", value_delimiter = ',')]
+        ids: Vec<u32>,
+    },
+    /// Move all voters to these machines, such as those of a standby region
+    ///
+    /// No write is lost. All other machines become asynchronous replicas, and keep their data. To
+    /// switch back, run the command with their ids.
+    Switch {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The ids of the machines that take the voters
+        #[arg(required = true, value_name = "ID", value_delimiter = ',')]
+        ids: Vec<u32>,
+        /// First rebuild the groups that have lost their majority, as `kvorum shard rebuild` does;
+        /// this can lose writes
+        #[arg(long)]
+        rebuild: bool,
+    },
     /// Move the members of machines to the others, and remove the machines
     ///
     /// The machines may be running or lost. A removed machine exits. It keeps full access to the
@@ -63,7 +89,7 @@ pub(super) enum MachineCommand {
         #[command(flatten)]
         flags: PlanFlags,
         /// The ids of the machines
-        #[arg(required = true, value_name = "ID")]
+        #[arg(required = true, value_name = "ID", value_delimiter = ',')]
         ids: Vec<u32>,
     },
     /// Replace a machine by a new one, or rebuild a machine that has lost its data
@@ -146,6 +172,17 @@ pub(super) fn run(command: &MachineCommand) -> Result<(), Error> {
             (flags, Request::Add(new))
         }
         MachineCommand::Promote { flags, id } => (flags, Request::Promote(*id)),
+        MachineCommand::Demote { flags, ids } => (flags, Request::Demote(ids.clone())),
+        MachineCommand::Switch { flags, ids, rebuild } => {
+            if *rebuild {
+                check_running(&flags.common.client.seeds()?, ids)?;
+                rebuild::all_groups(&flags.confirmation, &flags.common, "the voters move next")?;
+                if flags.confirmation.dry_run {
+                    return Ok(());
+                }
+            }
+            (flags, Request::Switch(ids.clone()))
+        }
         MachineCommand::Remove { flags, ids } => (flags, Request::Remove(ids.clone())),
         MachineCommand::Replace { flags, id, group: Some(group), .. } => {
             (flags, Request::ReplaceMember(*id, *group))

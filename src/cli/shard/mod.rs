@@ -13,7 +13,7 @@ mod follow;
 mod format;
 mod list;
 mod moves;
-mod rebuild;
+pub(super) mod rebuild;
 mod refill;
 mod secret;
 

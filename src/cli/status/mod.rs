@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
 use kvorum_core::Formation;
 use kvorum_core::conditions::Condition;
+use kvorum_core::rebuild::generation;
 use kvorum_machine::polling::ask_all;
 use kvorum_machine::replies::{describe_error, pairs, remedy};
 use kvorum_machine::shard::store::{addresses, status_of, suspension_of};
@@ -48,12 +49,13 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
 const SLOW_SYNC_US: u64 = 50_000;
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 20] = [
+const SHOWN: [&str; 21] = [
     "group",
     "id",
     "role",
     "suspended",
     "conditions",
+    "behind_s",
     "sync_us",
     "term",
     "leader",
@@ -314,6 +316,18 @@ fn leader_problem(rows: &[Row], client: &Client) -> Option<String> {
     })
 }
 
+/// Names a leader that a rebuild has removed, and that still accepts writes.
+fn replaced_leader(rows: &[Row]) -> Option<String> {
+    let rebuilds = |row: &Row| Some(generation(row.field("term")?.parse().ok()?));
+    let latest = rows.iter().filter_map(rebuilds).max();
+    let row = rows.iter().find(|it| it.field("role") == Some("leader") && rebuilds(it) < latest)?;
+    Some(format!(
+        "{} still leads the members that a rebuild has removed, and its writes will be lost; stop \
+         those members, or let them reach the rebuilt ones",
+        row.server
+    ))
+}
+
 /// Explains why a group serves no slot; `None` if it does. A follower may merely be catching up.
 fn suspension(rows: &[Row], client: &Client) -> Option<String> {
     let mut leaders = rows.iter().filter(|row| row.field("role") == Some("leader"));
@@ -329,6 +343,10 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let named = flags.client.servers().len();
     let has_unfit = conditions::has_unfit(&rows[..named], &rows);
     let groups = query_groups(&rows, &client, &options);
+    let all = [&rows].into_iter().chain(groups.iter().map(|(_, group)| group));
+    let replaced = Vec::from_iter(all.filter_map(|rows| replaced_leader(rows)));
+    let is_split = !replaced.is_empty();
+    problems.extend(replaced);
     let has_machines = rows.iter().any(|row| row.field("machine").is_some());
     let (of_machines, warned) = if has_machines {
         crate::machine::warnings(flags.client.seeds()?)
@@ -378,7 +396,7 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let is_silent = |row: &Row| matches!(row.answer, Answer::Silent { .. });
     match rows[..named].iter().any(is_silent) {
         true => Err(Error::Unreachable),
-        false if has_unfit => Err(Error::Exited(1)),
+        false if has_unfit || is_split => Err(Error::Exited(1)),
         false => Ok(()),
     }
 }
@@ -468,6 +486,7 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
                 let column = column(name);
                 let is_notable = column[1..].iter().any(|value| match *name {
                     "sync_us" => value.parse().is_ok_and(|it: u64| it >= SLOW_SYNC_US),
+                    "behind_s" => value.parse().is_ok_and(|it: u64| it > 0),
                     _ => value != "-",
                 });
                 let rest = available.checked_sub(width(&column) + GAP.len()).filter(|_| is_notable);
@@ -638,6 +657,17 @@ b:1             2   follower  7
         assert!(!advises(0, STARTUP_SECONDS, false), "a new cluster");
         assert!(!advises(3, 5, false), "a restart");
         assert!(!advises(3, STARTUP_SECONDS, true), "a voter rejects the password");
+    }
+
+    #[test]
+    fn a_leader_from_before_a_rebuild_is_reported() {
+        let of = |first: &str| {
+            let rebuilt = row("new:1", status("id=6 role=leader term=1000000001"), "");
+            replaced_leader(&[row("old:1", status(first), ""), rebuilt])
+        };
+        assert!(of("id=2 role=leader term=7").unwrap().starts_with("old:1 still leads"));
+        assert_eq!(of("id=2 role=follower term=7"), None);
+        assert_eq!(of("id=5 role=leader term=1000000000"), None);
     }
 
     #[test]

@@ -316,6 +316,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
     let mut settings = vec![
         ("appendfsync", fsync.to_owned()),
         ("appendonly", "yes".to_owned()),
+        ("availability-zone", server.zone.unwrap_or_default().to_owned()),
         ("bind", facts.bind.to_owned()),
         ("client-output-max", facts.client_output_max.to_string()),
         ("cluster-enabled", if facts.mode == Mode::Cluster { "yes" } else { "no" }.to_owned()),

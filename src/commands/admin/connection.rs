@@ -237,7 +237,7 @@ fn hello<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<
 /// In this order, and with bulk strings as keys: redis-cli insists on both.
 fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
     let has_role = facts.mode != Mode::Sentinel;
-    reply.map(6 + usize::from(has_role));
+    reply.map(6 + usize::from(has_role) + usize::from(facts.server.zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -254,6 +254,10 @@ fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
     }
     reply.bulk(b"modules");
     crate::stats::modules::put_modules(reply);
+    if let Some(zone) = facts.server.zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
 }
 
 /// Checks the name that a connection is given.

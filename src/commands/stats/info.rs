@@ -117,6 +117,9 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "run_id:{}\r\n", server.run_id)?;
     write!(text, "tcp_port:{}\r\n", server.tcp_port)?;
     write!(text, "listener0:name=tcp,bind={},port={}\r\n", facts.bind, server.tcp_port)?;
+    if let Some(zone) = server.zone {
+        write!(text, "availability_zone:{zone}\r\n")?;
+    }
     if let Some(database) = facts.settings.consul_database {
         write!(text, "consul_database:{database}\r\n")?;
     }

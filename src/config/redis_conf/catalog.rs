@@ -180,12 +180,13 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     ("`ACL LOG` has a fixed length; `audit_log_file` records every denial", "acllog-max-len=128"),
     ("the log can contain the names of keys", "hide-user-data-from-log=no"),
+    ("`zone` has this effect, and makes the node a machine", "availability-zone="),
     ("the socket has the group of the server's process", "unixsocketgroup="),
     ("all nodes must sort alike, so kvorum compares bytes", "locale-collate="),
     ("kvorum loads no modules", "loadmodule vset-force-single-threaded-execution=no"),
     (
         "kvorum does not have this feature",
-        "availability-zone= bind-source-addr= gopher-enabled=no lua-enable-deprecated-api=no \
+        "bind-source-addr= gopher-enabled=no lua-enable-deprecated-api=no \
          lua-enable-insecure-api=no mptcp=no rdma-bind= rdma-completion-vector=-1 rdma-port=0 \
          rdma-rx-size=1048576 socket-mark-id=0 stream-idmp-duration=100 stream-idmp-maxsize=100",
     ),

@@ -57,7 +57,7 @@ impl Node {
         match message {
             Message::Lease(lease) => {
                 if let Some(read_lease) = raft.read_lease() {
-                    read_lease.receive(from, lease);
+                    read_lease.receive(now, from, lease);
                 }
             }
             Message::Durability(frame) => raft.sync_state_mut().receive_durability(from, frame),

@@ -13,6 +13,7 @@ use crate::refusal::Refusal;
 use crate::replicated::limits::admission::may_be_refused;
 use crate::requests::admission::{AdmissionState, write_capacity_bytes};
 use crate::requests::authorization::Principal;
+use crate::requests::local_reads::ReadScope;
 use crate::requests::lookup::{as_string, returned_bytes};
 use crate::requests::replica_wait::Wait;
 use crate::time::{Instant, Now};
@@ -37,7 +38,8 @@ impl Node {
     }
 
     /// Starts a linearizable read of nothing. Once it is answered, [`etcd`](Node::etcd) includes
-    /// every write that was acknowledged before this call.
+    /// every write that was acknowledged before `now`, which must have been read after the requests
+    /// had arrived.
     ///
     /// # Errors
     /// The reason for rejecting the read.
@@ -61,11 +63,12 @@ impl Node {
         to: ReplyTo,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
-        let options = Options { quorum: Some(self.config().barrier_quorum()), timeout: None };
-        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
         // This read depends on all keys, and takes constant time.
         let mut call = Vec::new();
         let read = Read::Call(CallBuilder::new(0, b"DBSIZE", &mut call).finish());
+        let quorum = self.requests.barrier_quorum(&mut self.replicated, now, ReadScope::Of(&read));
+        let options = Options { quorum: Some(quorum), timeout: None };
+        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
         self.read(now, &context, &read, scratch)
     }
 

@@ -9,11 +9,25 @@ use crate::node::Node;
 use crate::options::{DryRunOutcome, ReadContext};
 use crate::output::ReplyTo;
 use crate::requests::authorization::Principal;
+use crate::requests::local_reads::{FollowerRead, ReadPaths};
 use crate::requests::runs::Run;
 use crate::time::Now;
 
 impl Node {
-    /// Returns the handle for runs, dry runs and pinned reads.
+    /// Whether a read with this R should first try [`Shortcuts::is_current_for`].
+    #[inline(always)]
+    #[must_use]
+    pub fn uses_grant_for(&self, quorum: Option<Quorum>) -> bool {
+        self.replicated.uses_grant_for(quorum)
+    }
+
+    /// Returns the results of [`Shortcuts::is_current_for`].
+    #[must_use]
+    pub fn read_paths(&self) -> ReadPaths {
+        self.requests.local_reads.paths
+    }
+
+    /// Returns the handle for runs, dry runs, local reads and pinned reads.
     #[inline]
     pub fn shortcuts(&mut self) -> Shortcuts<'_> {
         Shortcuts(self)
@@ -76,6 +90,20 @@ impl Shortcuts<'_> {
     ) -> DryRunOutcome<'s> {
         let Node { requests, replicated, shards, .. } = self.0;
         requests.dry_run(replicated, shards, now, context, write, scratch)
+    }
+
+    /// Whether this member's grant makes a read linearizable, if it is executed next with R = 1.
+    ///
+    /// The caller must have read `now` after the request had arrived. The time of the turn is too
+    /// early: the thread may have been stopped before it read the socket.
+    pub fn is_current_for(self, now: &Now, read: &FollowerRead<'_>) -> bool {
+        self.0.requests.is_current_for(&mut self.0.replicated, now, read)
+    }
+
+    /// Whether this member has a leader and a grant. It requests grants, as it does for any read.
+    pub fn has_grant(self, now: &Now) -> bool {
+        self.0.replicated.raft.want_grant();
+        self.0.raft().leader().is_some() && self.0.raft().coverage(now).is_some()
     }
 
     /// Makes the pending reads of a connection, from `first` on, execute right before the entry of

@@ -1,5 +1,7 @@
 //! Getters for the status of a node.
 
+use std::time::Duration;
+
 use kvorum_etcd::View;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use kvorum_state::State;
@@ -60,6 +62,14 @@ impl Node {
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.replicated.raft.leader()
+    }
+
+    /// Returns the time since the state was current, apart from the delay of a heartbeat. If the
+    /// node has not caught up since its start, that is the age of its last entry.
+    #[must_use]
+    pub fn data_age(&self) -> Duration {
+        let of_last_entry = || self.state().read_time.0.saturating_sub(self.store().time().0);
+        self.raft().state_age().unwrap_or_else(|| Duration::from_millis(of_last_entry()))
     }
 
     /// The keys of the state, for prefetching and for counting them.

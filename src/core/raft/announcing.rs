@@ -50,14 +50,15 @@ impl Progress {
 impl Leading {
     /// Sends the durable index to the members that wait for it.
     pub(super) fn announce_durable(&mut self, local: &mut Local) {
-        let (term, last) = (local.election.term(), local.log.synced());
+        let (term, synced) = (local.election.term(), local.log.synced());
         for member in &mut self.members {
+            let last = self.holders.limit(local, synced, Some(member.id));
             if last > member.announced.max(local.log.committed())
                 && member.awaits_announcement(local)
                 && local.log.terms().term_at(last) == Some(term)
             {
                 member.announced = last;
-                self.announced = last;
+                self.announced = self.announced.max(last);
                 let id = ANNOUNCEMENT_ID;
                 local.send(member.id, Message::DurableReply { term, id, last, last_term: term });
             }

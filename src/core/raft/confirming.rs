@@ -209,8 +209,7 @@ impl Leadership<'_> {
     #[must_use]
     pub fn holds_lease(self, now: &Now) -> bool {
         let Raft { leading, local, .. } = self.0;
-        local.config.read_lease.is_some()
-            && leading.as_ref().is_some_and(|it| it.holds_lease(local, now))
+        leading.as_ref().is_some_and(|it| it.holds_lease(local, now))
     }
 }
 

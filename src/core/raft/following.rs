@@ -8,6 +8,7 @@ use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
 use crate::conditions::Condition;
 use crate::raft::Raft;
+use crate::raft::holding::Holding;
 use crate::raft::local::Local;
 use crate::raft::membership::list_in;
 use crate::raft::receive::Violation;
@@ -66,6 +67,7 @@ pub struct Following {
     pub round: u64,
     /// The leader's request for a promise, until it is made.
     pub lease_request: Option<Lease>,
+    pub(super) holding: Holding,
     /// When the leader's last message arrived.
     pub last_contact: Option<Instant>,
     /// When the leader's process was found to be gone.
@@ -153,6 +155,8 @@ impl Following {
         let staged = local.log.append(batch).map_err(Violation)?;
         local.keep_record(staged);
         self.matched = last;
+        // A commit waits until a holder has the entry, but not for its sync.
+        self.owes_ack |= self.holding.may_hold();
         if let Some(list) = list {
             local.membership.append(last, list);
             local.follow_members();

@@ -9,6 +9,7 @@ use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Term};
 
 use crate::raft::confirming::Rounds;
 use crate::raft::event::EventReason;
+use crate::raft::grants::{Appends, Holders};
 use crate::raft::local::Local;
 use crate::raft::member_changes::is_voter;
 use crate::raft::outbox::Fetch;
@@ -35,6 +36,8 @@ pub struct Leading {
     /// The heartbeat rounds that confirm reads.
     pub(super) rounds: Rounds,
     pub(super) lease: LeaderLease,
+    pub(super) holders: Holders,
+    pub(super) appends: Appends,
     /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
@@ -63,6 +66,8 @@ impl Leading {
             members: others.map(progress).collect(),
             rounds: Rounds::default(),
             lease: LeaderLease::default(),
+            holders: Holders::default(),
+            appends: Appends::after(LogIndex(next.0 - 1)),
             transfer: None,
             heartbeat_at: now,
             commit_notice_at: Instant::NEVER,
@@ -73,13 +78,13 @@ impl Leading {
         }
     }
 
-    /// The next heartbeat, check-quorum or transfer timeout.
+    /// The next heartbeat, check-quorum, transfer timeout or end of a grant.
     pub fn deadline(&self, is_alone: bool) -> Instant {
         if is_alone {
-            return Instant::NEVER;
+            return self.holders.deadline();
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.next_heartbeat().min(self.check_quorum_at).min(transfer)
+        self.next_heartbeat().min(self.check_quorum_at).min(transfer).min(self.holders.deadline())
     }
 
     fn next_heartbeat(&self) -> Instant {
@@ -95,6 +100,7 @@ impl Leading {
     pub(super) fn tick(&mut self, local: &mut Local) -> Result<(), EventReason> {
         let (now, timeout) = (local.now, local.config.election_timeout);
         let resend_timeout = local.config.resend_timeout;
+        self.tick_grants(local);
         if self.members.is_empty() {
             return Ok(());
         }
@@ -166,6 +172,7 @@ impl Leading {
         if matched > last || durable > matched || round > self.rounds.last {
             return Err(Violation("it acknowledges entries that this leader never sent"));
         }
+        self.holders.acknowledge(from, matched);
         let Some(member) = self.member_mut(from) else { return Ok(()) };
         member.last_contact = Some(now);
         if round > member.round {
@@ -233,6 +240,9 @@ impl Leading {
     fn replicate(&mut self, local: &mut Local) {
         for at in 0..self.members.len() {
             self.replicate_to(local, at);
+        }
+        if local.config.read_lease.is_some() {
+            self.supervise_holders(local);
         }
         self.announce_awaited_commits(local);
         self.schedule_commit_notice(local);
@@ -390,12 +400,13 @@ impl Raft {
         inject_bug!(self.local, CommitsWithoutQuorum, needed = 1);
         let synced = leading.held_at(&self.local, Level::Always, needed);
         let held = leading.unsynced_commit(&self.local, synced);
+        let held = leading.holders.limit(&self.local, held, None);
         let is_own_term = self.local.log.terms().term_at(held) == Some(self.term());
         inject_bug!(self.local, CommitsOldTerm, is_own_term = true);
         if !is_own_term {
             return;
         }
-        self.local.policy.synced_commit = self.local.policy.synced_commit.max(synced);
+        self.local.policy.synced_commit = self.local.policy.synced_commit.max(synced.min(held));
         if held > self.local.log.committed() {
             self.local.log.commit(held);
             if held > synced {

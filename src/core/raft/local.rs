@@ -31,6 +31,8 @@ pub(super) struct Local {
     pub(super) empty_voters: Vec<NodeId>,
     /// The end of the last promise for a read lease; see [`Local::promised_until`].
     pub(super) promise_end: Option<Instant>,
+    /// Whether the process is stopping, and therefore requests no grants.
+    pub(super) is_stopping: bool,
     /// A leader that has stalled does not campaign before this time.
     pub(super) abstains_until: Instant,
     pub(super) log: Log,

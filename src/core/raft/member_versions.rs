@@ -16,6 +16,11 @@ impl Local {
         self.rules_of(member).is_some_and(|it| it.probes_with_checksums)
     }
 
+    /// Whether a leader accepts requests for grants.
+    pub(super) fn gives_grants(&self, leader: NodeId) -> bool {
+        self.rules_of(leader).is_some_and(|it| it.gives_grants)
+    }
+
     fn rules_of(&self, member: NodeId) -> Option<Rules> {
         self.versions.get(&member).copied().map(Rules::of)
     }

@@ -7,7 +7,7 @@
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side; `local`: the state that both borrow.
 //! - `confirming`: the proof of leadership that a read needs; `read_lease`: a proof without
-//!   messages.
+//!   messages; `grants` and `holding`: the parts of that lease which other members use.
 //! - `unsynced`: commits before a majority's sync, with the `dirty_flag`; `uncertainty`: elections
 //!   after a power failure.
 //! - `receive`: message dispatch; `outbox`: the output; `install`: snapshots and compaction.
@@ -28,7 +28,9 @@ mod election_timer;
 mod event;
 mod following;
 mod formation;
+mod grants;
 mod health;
+mod holding;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
 mod install;
@@ -90,6 +92,7 @@ pub use dirty_flag::DirtyFlag;
 pub use event::{ClusterEvent, EventKind, EventReason};
 pub use formation::Formation;
 pub use health::{Health, HealthReport};
+pub use holding::Coverage;
 pub use keepalive::Keepalive;
 pub use log::{EntryId, LogEnd, LogStart};
 pub use member_changes::ChangeRefusal;
@@ -193,6 +196,7 @@ impl Raft {
             membership: Membership::new(config.id, stored.lists),
             empty_voters: Vec::new(),
             promise_end: None,
+            is_stopping: false,
             abstains_until: Instant::default(),
             clocks: Clocks::default(),
             throttle: Throttle::default(),

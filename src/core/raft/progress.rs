@@ -17,6 +17,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Durability, Level};
 use kvorum_protocol::{LogIndex, NodeId};
 
+use crate::raft::grants::Eligibility;
 use crate::raft::outbox::SnapshotPart;
 use crate::raft::read_lease::Promise;
 use crate::time::Instant;
@@ -108,6 +109,7 @@ pub struct Progress {
     pub round_at: Instant,
     /// Its newest promise for the read lease.
     pub(super) promise: Option<Promise>,
+    pub(super) eligibility: Eligibility,
     /// When its last message of this term arrived.
     pub last_contact: Option<Instant>,
     /// When it last acknowledged new entries or a part of a snapshot.
@@ -156,6 +158,7 @@ impl Progress {
             round: 0,
             round_at: now,
             promise: None,
+            eligibility: Eligibility::default(),
             last_contact: None,
             acked_at: None,
             acked_bytes: 0,

@@ -27,7 +27,7 @@ use kvorum_protocol::peer::{Lease, Message};
 use crate::raft::Raft;
 use crate::raft::leading::Leading;
 use crate::raft::local::Local;
-use crate::raft::quorum::majority;
+use crate::raft::quorum::{majority, reached_by};
 use crate::time::{Instant, Now};
 
 /// The part of a promise on which the leader relies. It allows each clock to be 5 % fast or slow.
@@ -35,6 +35,9 @@ const USED_PERCENT: u32 = 90;
 
 /// The leader sends this many requests within the duration, so that one late promise does no harm.
 const REQUESTS_PER_DURATION: u32 = 3;
+
+/// The longest interval of the requests. A [grant](super::grants) is renewed with each.
+const REQUEST_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// A member's promise, as its leader counts it.
 #[derive(Clone, Copy, Debug)]
@@ -60,11 +63,24 @@ fn milliseconds(setting: Duration) -> u64 {
     u64::try_from(setting.as_millis()).expect("the setting is small")
 }
 
+/// Returns the time since an earlier reading, by the clock that has advanced more.
+#[inline]
+pub(super) fn age(since: &Now, now: &Now) -> Duration {
+    let wall = Duration::from_millis(now.wall_ms.wrapping_sub(since.wall_ms));
+    now.monotonic.since(since.monotonic).max(wall)
+}
+
+/// Returns the most that another member's clock can advance while this one does by `duration`.
+#[inline]
+pub(super) fn with_drift(duration: Duration) -> Duration {
+    duration * 100 / USED_PERCENT
+}
+
 impl Local {
     /// Returns the interval of the heartbeats, which also renew the lease.
     pub(super) fn heartbeat_interval(&self) -> Duration {
-        let renewal = self.config.read_lease.map_or(Duration::MAX, |it| it / REQUESTS_PER_DURATION);
-        self.config.heartbeat.min(renewal)
+        let Some(lease) = self.config.read_lease else { return self.config.heartbeat };
+        self.config.heartbeat.min(lease / REQUESTS_PER_DURATION).min(REQUEST_INTERVAL_MAX)
     }
 
     /// Returns the end of this member's promise, unless that has passed. The first call starts the
@@ -79,17 +95,30 @@ impl Local {
 
 impl Leading {
     pub(super) fn holds_lease(&self, local: &Local, now: &Now) -> bool {
-        let is_binding = |promise: &Promise| {
-            let Promise { requested_at, duration } = promise;
-            let wall = Duration::from_millis(now.wall_ms.wrapping_sub(requested_at.wall_ms));
-            inject_bug!(local, LeaseIgnoresSuspension, wall = Duration::ZERO);
-            now.monotonic.since(requested_at.monotonic).max(wall) < *duration * USED_PERCENT / 100
-        };
-        let voters = self.members.iter().filter(|member| member.is_voter);
-        let bound = voters.filter(|member| member.promise.as_ref().is_some_and(is_binding)).count();
+        !self.lease_left(local, now).is_zero()
+    }
+
+    /// Returns how much longer the leader holds the lease, without further promises.
+    pub(super) fn lease_left(&self, local: &Local, now: &Now) -> Duration {
         let is_ended = self.lease.is_ended;
         inject_bug!(local, LeaseSurvivesTransfer, is_ended = false);
-        !is_ended && bound + local.own_votes() >= majority(local.election.voters().len())
+        let Some(own) = local.config.read_lease.filter(|_| !is_ended) else {
+            return Duration::ZERO;
+        };
+        let usable = |duration: Duration| duration * USED_PERCENT / 100;
+        let left = |Promise { requested_at, duration }| {
+            let age = age(&requested_at, now);
+            inject_bug!(
+                local,
+                LeaseIgnoresSuspension,
+                age = now.monotonic.since(requested_at.monotonic)
+            );
+            usable(duration).saturating_sub(age)
+        };
+        let voters = self.members.iter().filter(|member| member.is_voter);
+        let others = voters.filter_map(|member| member.promise.map(left));
+        let own = std::iter::repeat_n(usable(own), local.own_votes());
+        reached_by(majority(local.election.voters().len()), others.chain(own)).unwrap_or_default()
     }
 
     fn request_promises(&self, local: &mut Local, now: &Now, duration: Duration) {
@@ -100,12 +129,9 @@ impl Leading {
             wall_ms: now.wall_ms,
             duration_ms: milliseconds(duration),
         };
-        let voters = self.members.iter().filter(|it| it.is_voter);
-        local
-            .outbox
-            .ready
-            .messages
-            .extend(voters.map(|member| (member.id, Message::Lease(request))));
+        // A learner's promise does not count, but shows its round trip.
+        let requests = self.members.iter().map(|member| (member.id, Message::Lease(request)));
+        local.outbox.ready.messages.extend(requests);
     }
 }
 
@@ -124,8 +150,8 @@ impl Raft {
 }
 
 impl ReadLease<'_> {
-    /// On a leader that holds the lease, confirms the reads that have arrived so far. On a
-    /// follower, makes the requested promise.
+    /// On a leader that holds the lease, confirms the reads that have arrived so far, and gives
+    /// grants. On a follower, makes the requested promise, and requests a grant.
     ///
     /// The caller must have read `now` after those reads and that request had arrived. The time of
     /// the turn is too early: the thread may have been stopped before it read the sockets.
@@ -136,6 +162,7 @@ impl ReadLease<'_> {
             if leading.holds_lease(&raft.local, now) {
                 leading.lease.held_at_check = leading.lease.checks;
             }
+            leading.answer_grant_requests(&mut raft.local, now);
             let is_due = std::mem::take(&mut leading.lease.is_due);
             if is_due && !leading.lease.is_ended {
                 leading.request_promises(&mut raft.local, now, duration);
@@ -148,12 +175,13 @@ impl ReadLease<'_> {
             let duration_ms = request.duration_ms.min(milliseconds(duration));
             let promise = Lease { is_promise: true, duration_ms, ..request };
             raft.local.outbox.ready.messages.push((leader, Message::Lease(promise)));
+            raft.following.holding.renew(&mut raft.local, leader, now);
         }
     }
 
     /// Handles a LEASE frame. It changes neither the term nor the leader: the heartbeat before it
     /// does that.
-    pub(crate) fn receive(self, from: NodeId, lease: Lease) {
+    pub(crate) fn receive(self, now: &Now, from: NodeId, lease: Lease) {
         let ReadLease { raft, duration: own } = self;
         if lease.term != raft.term() {
             return;
@@ -165,6 +193,7 @@ impl ReadLease<'_> {
         } else if let Some(member) = raft.leading.as_mut().and_then(|it| it.member_mut(from)) {
             let requested_at =
                 Now { monotonic: Instant(lease.monotonic_ns), wall_ms: lease.wall_ms };
+            member.eligibility.note_round_trip(age(&requested_at, now), now.monotonic);
             let duration = Duration::from_millis(lease.duration_ms).min(own);
             if member.promise.is_none_or(|it| it.requested_at.monotonic <= requested_at.monotonic) {
                 member.promise = Some(Promise { requested_at, duration });

@@ -123,6 +123,7 @@ impl Raft {
                 let Some(leading) = &mut self.leading else { return Ok(()) };
                 leading.on_snapshot_ack(&self.local, from, index, file, offset);
             }
+            Message::Grant(grant) => self.on_grant(from, grant),
             Message::Clock { wall_ms, .. } => self.local.on_clock(from, wall_ms),
             // A rejected pre-vote matters only for its term. The rest is for the application.
             _ => {}

@@ -81,7 +81,10 @@ impl Leading {
         let Some(best) = best.filter(|_| local.could_elect(&working)) else {
             return Ok(());
         };
-        local.send(best, Message::TimeoutNow { term: local.election.term() });
+        // While a grant is valid, the successor must wait for the end of the promises.
+        if self.holders.is_empty() {
+            local.send(best, Message::TimeoutNow { term: local.election.term() });
+        }
         let abstention = local.config.election_timeout * ABSTENTION_TIMEOUTS;
         local.abstains_until =
             local.now.after(abstention + local.config.read_lease.unwrap_or_default());

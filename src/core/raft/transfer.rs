@@ -88,7 +88,7 @@ impl Raft {
         self.leading.as_ref().is_some_and(|leading| leading.transfer.is_some())
     }
 
-    /// Sends `TimeoutNow` to the target once it has the whole log.
+    /// Sends `TimeoutNow` to the target once it has the whole log, and all grants have ended.
     pub(crate) fn continue_transfer(&mut self) {
         let last = self.local.log.end().index;
         // A leader that is no longer a voter first commits its remaining writes.
@@ -102,7 +102,9 @@ impl Raft {
             return;
         };
         let has_all = leading.member_mut(transfer.to).is_some_and(|member| member.matched == last);
-        if has_all {
+        let has_holders = !leading.holders.is_empty();
+        inject_bug!(self.local, TransferKeepsGrants, has_holders = false);
+        if has_all && !has_holders {
             leading.transfer = Some(Transfer { is_timeout_now_sent: true, ..transfer });
             leading.lease.is_ended = true;
             let term = self.local.election.term();

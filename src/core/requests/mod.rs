@@ -5,6 +5,7 @@
 //! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
 //!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
 //!   applied (`read_queue`). `read_time` hides expired keys, and `lookup` executes the read.
+//! - `local_reads` spares a member with a grant that request, for all but the `unapplied_keys`.
 //! - `runs` lets the plain commands of a pipeline share the checks of its first write.
 //! - `dry_runs` answers a write that changes nothing as a read.
 //! - `forwarding` serves writes on a follower, and keeps requests alive during an election.
@@ -15,6 +16,7 @@ pub(crate) mod authorization;
 mod dry_runs;
 pub(crate) mod forwarding;
 mod kept_replies;
+pub(crate) mod local_reads;
 pub(crate) mod lookup;
 mod read_index;
 mod read_queue;
@@ -23,6 +25,7 @@ mod read_time;
 mod reads;
 pub(crate) mod replica_wait;
 pub(crate) mod runs;
+mod unapplied_keys;
 mod write_queue;
 mod writes;
 
@@ -39,6 +42,7 @@ use crate::requests::admission::Admission;
 use crate::requests::dry_runs::DryRuns;
 use crate::requests::forwarding::{Forwarding, Origins};
 use crate::requests::kept_replies::KeptReplies;
+use crate::requests::local_reads::LocalReads;
 use crate::requests::read_index::ReadQueries;
 use crate::requests::read_queue::PendingReads;
 use crate::requests::read_rounds::HeldReads;
@@ -54,6 +58,7 @@ pub(crate) struct Requests {
     pub(crate) reads: PendingReads,
     pub(crate) queries: ReadQueries,
     rounds: HeldReads,
+    pub(crate) local_reads: LocalReads,
     times: WatchTimes,
     /// On a leader, the first read that is pinned to each recent entry, and that entry.
     pins: VecDeque<(ReplyTo, LogIndex)>,
@@ -79,6 +84,7 @@ impl Requests {
             reads: PendingReads::default(),
             queries: ReadQueries::new(first_query_id),
             rounds: HeldReads::default(),
+            local_reads: LocalReads::default(),
             times: WatchTimes::default(),
             pins: VecDeque::new(),
             dry_runs: DryRuns::default(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use kvorum_commands::PlainCommand;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::resp::Args;
-use kvorum_protocol::{LogIndex, Read};
+use kvorum_protocol::{LogIndex, LogTimeMs, Read};
 use kvorum_state::State;
 use kvorum_state::settings::FOUNDING_ENTRY;
 use kvorum_state::store::{Item, KeyHash};
@@ -73,33 +73,49 @@ fn time_for(
     read: &Read<'_>,
     hash: Option<KeyHash>,
 ) -> Option<LogIndex> {
-    let (store, time) = (&replicated.state.store, replicated.state.read_time);
-    let sees_expired = match read {
+    let sees_expired = may_see_expired(&replicated.state, read, hash, replicated.state.read_time);
+    entry_for_time(replicated, sees_expired)
+}
+
+/// Whether a read may depend on a key or field that exists at log time, and expires by `time`.
+#[inline]
+pub(super) fn may_see_expired(
+    state: &State,
+    read: &Read<'_>,
+    hash: Option<KeyHash>,
+    time: LogTimeMs,
+) -> bool {
+    let store = &state.store;
+    match read {
         _ if !store.expiry().has_deadlines() => false,
         _ if store.field_expiry.has_expired(time) => true,
         Read::Get(key) | Read::Length(key) => {
             let hash = hash.unwrap_or_else(|| store.table.hash(key));
-            let deadline = replicated.state.item_hashed(hash, key).and_then(Item::deadline);
+            let deadline = state.item_hashed(hash, key).and_then(Item::deadline);
             deadline.is_some_and(|deadline| deadline <= time)
         }
         _ if !store.expiry().ends_by(time) => false,
-        Read::GetMany(keys) | Read::Exists(keys) => has_expired(&replicated.state, 0, keys.iter()),
+        Read::GetMany(keys) | Read::Exists(keys) => has_expired(state, time, 0, keys.iter()),
         Read::Call(call) => {
             let mut args = Args::new();
             let args = args.load(*call);
             PlainCommand::of(args)
-                .is_none_or(|it| has_expired(&replicated.state, call.database(), it.keys(args)))
+                .is_none_or(|it| has_expired(state, time, call.database(), it.keys(args)))
         }
         Read::Transaction(_) => true,
-    };
-    entry_for_time(replicated, sees_expired)
+    }
 }
 
-/// Whether one of the keys exists at log time, but has expired by the leader's clock.
-fn has_expired<'k>(state: &State, database: u8, keys: impl Iterator<Item = &'k [u8]>) -> bool {
+/// Whether one of the keys exists at log time, and expires by `time`.
+fn has_expired<'k>(
+    state: &State,
+    time: LogTimeMs,
+    database: u8,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> bool {
     let db_index = state.metadata.db_index(database);
     keys.filter_map(|key| state.store.item(db_index, key)?.deadline())
-        .any(|deadline| deadline <= state.read_time)
+        .any(|deadline| deadline <= time)
 }
 
 /// Like `time_for`, for reads on followers, which may access any key.

@@ -13,6 +13,7 @@ use crate::refusal::Refusal;
 use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
 use crate::requests::forwarding::{empty_read, last_entry_up_to};
+use crate::requests::local_reads::ReadScope;
 use crate::requests::lookup::{get, look_up, look_up_into, value_bytes};
 use crate::requests::read_index::Kind;
 use crate::requests::read_queue::{OwnedRead, PendingRead};
@@ -84,7 +85,7 @@ impl Requests {
         if shards.checks_slots(replicated) && !shards.check_superseded(replicated)? {
             return Ok(ReadOutcome::Later);
         }
-        let quorum = replicated.config.barrier_quorum();
+        let quorum = self.barrier_quorum(replicated, now, ReadScope::Services);
         inject_bug!(replicated, EtcdReadIsLocal, quorum = kvorum_protocol::Quorum::Count(1));
         let options = Options { quorum: Some(quorum), timeout: None };
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
@@ -528,10 +529,16 @@ impl Requests {
             let first = self.writes.first_of(read.to.connection, read.arrival);
             first.map_or(time, |it| time.min(LogIndex(it.0 - 1)))
         };
-        let after = time.filter(|it| *it > applied).map(before_writes);
+        // If the log has no capacity for a later time, the check is repeated at its present end.
+        let (end, follows_announced) = (replicated.raft.log().end().index, time.is_none());
+        if follows_announced && end <= applied {
+            self.replies.refuse(read.to, Refusal::Busy);
+            return None;
+        }
+        let after = Some(time.unwrap_or(end)).filter(|it| *it > applied).map(before_writes);
         let Some(after) = after.filter(|it| *it > applied) else { return Some(read) };
         let condition = Some(condition.without_announced());
-        self.reads.push(after, PendingRead { after, condition, follows_announced: false, ..read });
+        self.reads.push(after, PendingRead { after, condition, follows_announced, ..read });
         None
     }
 

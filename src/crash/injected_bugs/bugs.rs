@@ -97,6 +97,30 @@ pub enum Bug {
     LeaseIgnoresSuspension,
     /// A refused connection to the leader releases a voter from its promise.
     RefusalEndsPromise,
+    /// A leader gives a grant that is longer than the rest of its lease.
+    GrantOutlastsLease,
+    /// A holder that receives no entries keeps getting grants.
+    LaggingHolderKeepsGrant,
+    /// A leader forgets a grant while it is valid.
+    LeaderEndsGrantEarly,
+    /// A leader commits an entry that a holder has not received.
+    CommitPassesHolder,
+    /// A leader announces such an entry to another follower.
+    AnnouncementPassesHolder,
+    /// A member uses a grant before it has the entries that precede it.
+    GrantBeforeFloor,
+    /// A member takes the reply to an earlier request for that to its latest.
+    OldGrantCountsAsNew,
+    /// A grant is measured only by a clock that stops while the machine is suspended.
+    GrantIgnoresSuspension,
+    /// A holder reads a key that a received entry changes.
+    LocalReadMissesWrite,
+    /// A holder reads a key whose TTL may have passed.
+    LocalReadIgnoresExpiry,
+    /// A delayed release ends a later grant.
+    LateReleaseEndsGrant,
+    /// A leader sends `TimeoutNow` while grants are valid.
+    TransferKeepsGrants,
     /// Reads of an earlier leadership are confirmed by rounds of a later one.
     ReadsSurviveLeadership,
     /// A follower serves a read without waiting for the read index.
@@ -391,6 +415,22 @@ impl Bug {
         Bug::RestartForgetsPromise,
         Bug::LeaseIgnoresSuspension,
         Bug::RefusalEndsPromise,
+    ];
+
+    /// The bugs of the grants, with at least one for each of their rules.
+    pub const OF_GRANTS: [Bug; 12] = [
+        Bug::GrantOutlastsLease,
+        Bug::LaggingHolderKeepsGrant,
+        Bug::LeaderEndsGrantEarly,
+        Bug::CommitPassesHolder,
+        Bug::AnnouncementPassesHolder,
+        Bug::GrantBeforeFloor,
+        Bug::OldGrantCountsAsNew,
+        Bug::GrantIgnoresSuspension,
+        Bug::LocalReadMissesWrite,
+        Bug::LocalReadIgnoresExpiry,
+        Bug::LateReleaseEndsGrant,
+        Bug::TransferKeepsGrants,
     ];
 
     /// The bugs of the paths that save a request a wait.

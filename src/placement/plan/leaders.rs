@@ -53,6 +53,7 @@ impl Planner<'_> {
                 let machine = placement.host(member);
                 (
                     member.goal() != Goal::Voter,
+                    machine.is_learner,
                     machine.state() != State::Active,
                     report.stalled.contains(&member.id()),
                     policy.leader_zone.is_some() && machine.zone != policy.leader_zone,

@@ -140,12 +140,16 @@ impl Planner<'_> {
                 member.set_stage(Stage::Added);
             }
         }
+        let machines = &self.placement.machines;
         for at in 0..group.members.len() {
             let member = group.members[at];
             if report.is_voter(member.id()) {
-                group.members[at].replaces.take().inspect(|machine| group.release(*machine));
+                group.members[at]
+                    .replaces
+                    .take()
+                    .inspect(|machine| group.release(machines, *machine));
             } else if member.goal() == Goal::Voter && self.cannot_arrive(&member) {
-                group.release(member.machine);
+                group.release(machines, member.machine);
             }
         }
         let number = group.number;

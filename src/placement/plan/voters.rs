@@ -52,6 +52,8 @@ struct Rank {
     misfit: Misfit,
     /// The machine cannot take the voter yet.
     must_wait: bool,
+    /// The machine has no learner of the group.
+    needs_copy: bool,
     weight: u64,
 }
 
@@ -100,10 +102,10 @@ impl Planner<'_> {
         for (at, Move { from, to }) in Chooser::new(self, policy).moves() {
             let group = &mut self.placement.groups[at];
             let Some(to) = to else {
-                from.inspect(|from| group.release(*from));
+                from.inspect(|from| group.release(&self.placement.machines, *from));
                 continue;
             };
-            if group.number != ROOT {
+            if group.on(to).is_none() {
                 assign(group, self.survey.reports.get(&group.number), to, Goal::Voter);
             }
             group.set_goal(to, Goal::Voter, from);
@@ -233,12 +235,13 @@ impl<'a> Chooser<'a> {
     /// Adds a move to the loads. Returns false if it must wait for the other moves to its machine.
     fn start(&mut self, group: &Group, change: &Move) -> bool {
         let (weight, bytes) = (self.weight(group), self.planner.survey.bytes(group));
+        let has_member = change.to.is_some_and(|to| group.on(to).is_some());
         if let Some(load) = change.to.map(|to| self.load_mut(to)) {
             if load.arrivals >= ARRIVALS_MAX {
                 return false;
             }
             load.weight += weight;
-            load.bytes += if group.number == ROOT { 0 } else { bytes };
+            load.bytes += if has_member { 0 } else { bytes };
             load.arrivals += usize::from(!group.is_new);
         }
         change.from.inspect(|from| self.load_mut(*from).weight -= weight);
@@ -254,7 +257,7 @@ impl<'a> Chooser<'a> {
             let worst = hosts.iter().max_by_key(|it| {
                 let fit = self.misfit(group, Some(it.id))(it);
                 let health = (!self.planner.is_up(it), self.planner.faulty.contains(&it.id));
-                (it.is_vacating(), health, fit, self.load(it.id).weight)
+                (it.is_vacating(), it.is_learner, health, fit, self.load(it.id).weight)
             });
             return Some(Move { from: worst.map(|it| it.id), to: None });
         }
@@ -302,6 +305,8 @@ impl<'a> Chooser<'a> {
         let Planner { placement: Placement { machines, .. }, survey, .. } = self.planner;
         let (report, misfit) = (survey.reports.get(&group.number), self.misfit(group, from));
         let bytes = report.map_or(0, |it| it.bytes);
+        let is_demoted = |id| self.planner.placement.machine(id).is_some_and(|it| it.is_learner);
+        let takes_learners = group.number == ROOT || from.is_some_and(is_demoted);
         // Ties go to another machine for each group, which spreads the founders and their
         // leadership.
         let turn = |at: usize| Reverse((at + group.number as usize) % machines.len());
@@ -311,20 +316,22 @@ impl<'a> Chooser<'a> {
             for &at in zone {
                 let (machine, load) = (&machines[at], self.loads[at]);
                 // The remaining machines of this zone are heavier, so none can rank better.
-                let ideal = Rank { misfit, must_wait: false, weight: load.weight };
+                let needs_copy = !takes_learners;
+                let ideal = Rank { misfit, must_wait: false, needs_copy, weight: load.weight };
                 if best.is_some_and(|(rank, _, _)| rank < ideal) {
                     break;
                 }
                 let has_space = load.bytes + bytes <= load.capacity;
                 let must_wait = match group.on(machine.id).map(|it| (it.goal(), it.id())) {
-                    Some((Goal::Learner, _)) if group.number == ROOT => !self.is_ready(machine),
+                    Some((Goal::Learner, _)) if takes_learners => !self.is_ready(machine),
                     Some((Goal::Leaving, id)) if report.is_some_and(|it| !it.is_voter(id)) => true,
                     None if group.number != ROOT && (has_space || group.is_new) => {
                         !self.is_ready(machine)
                     }
                     _ => continue,
                 };
-                let option = (Rank { must_wait, ..ideal }, turn(at), at);
+                let needs_copy = !group.has_learner_on(machine.id);
+                let option = (Rank { must_wait, needs_copy, ..ideal }, turn(at), at);
                 best = Some(best.map_or(option, |best| option.min(best)));
             }
         }

@@ -7,7 +7,7 @@ use kvorum_commands::{DatabaseUse, IndexFacts, MachineMemory, VersionFacts};
 use kvorum_core::conditions::Conditions;
 use kvorum_core::delays::{Delay, Delays};
 use kvorum_core::limits::Gauge;
-use kvorum_core::{Formation, NodeStatus};
+use kvorum_core::{Formation, NodeStatus, ReadPaths};
 use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
@@ -32,8 +32,12 @@ pub struct Report {
     pub conditions: Conditions,
     /// The voters for which it waits, if its log is empty.
     pub formation: Option<Formation>,
-    /// Whether it holds the read lease, if it is a leader with that setting.
+    /// Whether it holds the read lease or a grant, if it has that setting.
     pub holds_read_lease: Option<bool>,
+    /// How it has answered linearizable reads as a follower with that setting.
+    pub read_paths: ReadPaths,
+    /// See [`Node::data_age`](kvorum_core::Node::data_age).
+    pub data_age: Duration,
     /// The duration of its recent syncs of the log.
     pub sync_time: Option<Duration>,
     /// See [`TurnContext::round_trip`].
@@ -163,6 +167,8 @@ impl Report {
             conditions: node.raft().health().conditions(),
             formation: node.raft().formation(),
             holds_read_lease: turn.holds_read_lease(),
+            read_paths: node.read_paths(),
+            data_age: node.data_age(),
             sync_time: server.sync_times.recent(),
             round_trip: turn.round_trip(),
             members: members(turn),

@@ -186,6 +186,7 @@ impl BinaryFrontend {
             hash: next.hash,
             is_authorized: false,
             is_alone: out.is_last && self.waiting == 0,
+            is_first: self.waiting == 0,
             is_concurrent: true,
             version: None,
             is_node_command: is_node_command(command),

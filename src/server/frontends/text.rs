@@ -192,9 +192,14 @@ impl TextFrontend {
             self.resp_mode = self.resp_mode.filter(|_| is_greeting(&rest[..length], &limits));
             let with_collections =
                 matches!(line, Ok(Line::Call(Call::Watch { with_collections: true, .. })));
-            let is_alone = length == rest.len() && self.replies.is_empty();
-            let options =
-                RequestOptions { with_collections, is_alone, ..RequestOptions::default() };
+            let is_first = self.replies.is_empty();
+            let is_alone = is_first && length == rest.len();
+            let options = RequestOptions {
+                with_collections,
+                is_alone,
+                is_first,
+                ..RequestOptions::default()
+            };
             let request = match line {
                 Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
                 Ok(Line::Help) => Err(None),

@@ -1,6 +1,6 @@
 //! Graceful shutdown. Each step has a time limit, so that a client or a peer cannot delay the exit.
 //!
-//! 1. Close the client ports, and transfer leadership.
+//! 1. Close the client ports, release the grant of the read lease, and transfer leadership.
 //! 2. Answer every request that has been read. Forwarded writes and held reads need the peers.
 //! 3. Disconnect from the peers, fail the requests that remain, and flush the log.
 //! 4. Let the clients read their last replies.
@@ -31,6 +31,7 @@ impl Reactor {
         let now = clock::now();
         let start = now.monotonic;
         self.is_stopping = true;
+        self.group.replica.node.cluster().stop_holding();
         // Closing a port resets the connections in its accept queue.
         self.clients.accept(&now);
         self.clients.acceptor.close();

@@ -10,7 +10,8 @@ use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
 use kvorum_core::{
-    DryRunOutcome, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
+    DryRunOutcome, FollowerRead, Options, ReadContext, ReadOutcome, ReadScope, Refusal, ReplyTo,
+    Wait, WriteOutcome,
 };
 use kvorum_protocol::cluster_version::announced;
 use kvorum_protocol::resp::Version;
@@ -24,8 +25,8 @@ use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::TurnContext;
 use crate::admission::TOO_MANY_OF_USER;
 use crate::request::{ClientState, Login, status};
-use crate::shards;
 use crate::stats::latencies::{Group, reason_of};
+use crate::{clock, shards};
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
@@ -60,6 +61,8 @@ pub struct RequestOptions {
     /// The request is the last one of the input, and its connection has nothing pending. Only then
     /// may a write get a dry run, during which the connection pauses.
     pub is_alone: bool,
+    /// Its connection has nothing pending. Only then may a follower answer a read with its grant.
+    pub is_first: bool,
     /// The requests of the connection are independent: a search may see later writes, and no
     /// window makes one wait for the others.
     pub is_concurrent: bool,
@@ -623,7 +626,7 @@ impl ClientState {
         {
             self.readable_version = Some(version);
         }
-        let reader = ReadContext {
+        let mut reader = ReadContext {
             to: ReplyTo {
                 is_timed: options.is_timed,
                 ..self.reply_to(turn, tag, Group::of_read(read))
@@ -639,6 +642,11 @@ impl ClientState {
         if turn.node.is_full_of_reads(reader.after) {
             return Ok(ReadOutcome::Later);
         }
+        if turn.node.uses_grant_for(reader.options.quorum)
+            && self.is_current_for(turn, read, options)
+        {
+            reader.options.quorum = Some(Quorum::Count(1));
+        }
         let outcome = turn.node.read(turn.now, &reader, read, turn.scratch);
         match outcome {
             Ok(ReadOutcome::Later) => return outcome,
@@ -647,6 +655,21 @@ impl ClientState {
         }
         self.admission_deadline = None;
         outcome
+    }
+
+    /// Whether this follower's grant lets it answer a linearizable read from its state.
+    #[inline(never)]
+    fn is_current_for(
+        &self,
+        turn: &mut TurnContext<'_>,
+        read: &Read<'_>,
+        options: &RequestOptions,
+    ) -> bool {
+        let is_first = options.is_first && !turn.node.has_forwarded_writes(self.id);
+        let (scope, after) = (ReadScope::Of(read), self.last_write.max(options.min_version));
+        turn.node
+            .shortcuts()
+            .is_current_for(&clock::now(), &FollowerRead { scope, after, is_first })
     }
 
     /// Returns an upper bound on the length of any value in the connection's unapplied writes.

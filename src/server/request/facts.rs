@@ -261,6 +261,7 @@ fn server_facts<'a>(turn: &'a TurnContext<'_>, data_dir: &'a str) -> ServerFacts
     ServerFacts {
         version: env!("CARGO_PKG_VERSION"),
         run_id: &turn.server.run_id,
+        zone: turn.server.config.zone.as_deref(),
         process_id: std::process::id(),
         tcp_port: port.unwrap_or_default(),
         unix_time_us: turn.now.wall_ms * 1000,

@@ -151,8 +151,17 @@ fn line(turn: &TurnContext<'_>) -> String {
     }
     if let Some(is_held) = turn.holds_read_lease() {
         line += if is_held { " read_lease=yes" } else { " read_lease=no" };
+        if !is_held && !turn.node.leads() {
+            line.extend([" no_grant=", turn.node.raft().lack_of_grant()]);
+        }
+        let paths = turn.node.read_paths().counts();
+        let paths = list(paths.map(|(path, count)| format!("{}:{count}", path.name())));
+        line += &format!(" follower_reads={paths}");
     }
     let raft = turn.node.raft();
+    if !raft.is_leader() {
+        line += &format!(" behind_s={}", turn.node.data_age().as_secs());
+    }
     if turn.server.config.fsync != Fsync::Always {
         line += &format!(
             " durability={} synced={}",

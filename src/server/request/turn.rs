@@ -11,6 +11,7 @@ use kvorum_replica::watch::Watchers;
 use super::client::ClientState;
 use super::context::{GroupContext, ServerContext};
 use crate::auth::Access;
+use crate::clock;
 use crate::discovery::{Directory, Recorder};
 use crate::peer::Peers;
 use crate::pubsub::PubSub;
@@ -108,10 +109,11 @@ pub struct TurnContext<'a> {
 }
 
 impl TurnContext<'_> {
-    /// Returns whether this node holds the read lease, if it is a leader with that setting.
+    /// Returns whether this node holds the read lease or a grant, if it has that setting.
     pub fn holds_read_lease(&self) -> Option<bool> {
-        (self.node.leads() && self.node.config().read_lease.is_some())
-            .then(|| self.node.raft().leadership().holds_lease(self.now))
+        let (raft, now) = (self.node.raft(), clock::now());
+        let is_held = || raft.leadership().holds_lease(&now) || raft.coverage(&now).is_some();
+        self.node.config().read_lease.is_some().then(is_held)
     }
 
     /// Returns the round trip to the leader, or on the leader that to the nearest majority.

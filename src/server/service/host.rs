@@ -15,6 +15,7 @@ use kvorum_replica::Origin;
 
 use super::{Access, Histogram, Login, OutputMemory, Unhashed};
 use crate::auth::Users;
+use crate::clock;
 use crate::discovery::{self, Recorder, member_changes};
 use crate::request::{ClientState, TurnContext};
 use crate::stats::latencies::Group;
@@ -156,20 +157,20 @@ impl<'a> Host<'a> {
             && !node.is_asking()
     }
 
-    /// Waits until this node has applied all writes that have completed by now.
+    /// Waits until this node has applied the completed writes of etcd, the catalog and the users.
     pub fn barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
         if self.turn.pauses_reads() {
             return Ok(ReadOutcome::Later);
         }
-        self.turn.node.etcd_barrier(self.turn.now, self.address(tag, true))
+        self.turn.node.etcd_barrier(&clock::now(), self.address(tag, true))
     }
 
-    /// Like [`barrier`](Host::barrier), and also until the keys that have expired by now are gone.
+    /// Like [`barrier`](Host::barrier), for all writes, and until the expired keys are gone.
     pub fn key_barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
         if self.turn.pauses_reads() {
             return Ok(ReadOutcome::Later);
         }
-        self.turn.node.key_barrier(self.turn.now, self.address(tag, true), self.turn.scratch)
+        self.turn.node.key_barrier(&clock::now(), self.address(tag, true), self.turn.scratch)
     }
 
     /// Requests a part of a snapshot, or else a new snapshot.

@@ -228,7 +228,9 @@ pub fn note_denied(
         || was_blank && !recorder.node.store().slots.is_sharded()
     {
         let is_forming = recorder.node.suspension() == Some(FORMING);
-        if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() && !is_forming {
+        // A follower may not have applied its leader's entry that starts the store.
+        let may_lag = recorder.node.leader().is_some() && !recorder.node.leads();
+        if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() && !is_forming && !may_lag {
             log::error!("{}", without_code(LOST));
         }
         recorder.node.set_lost(true);

@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 
 use kvorum_commands::keyspace::{DataLimit, Keyspace};
 use kvorum_commands::{EvictionPolicy, MemoryNeed, has_database};
-use kvorum_protocol::batch::WhenFull;
+use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::command::{Reason, Removed};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Op, SessionSequence};
 
 use super::{Entry, Parts, remove};
+use crate::State;
 use crate::database_limits::database_end;
 use crate::keyspace::KeyspaceReader;
 use crate::store::{Fullness, Item, Size, Store};
@@ -33,6 +34,24 @@ type Policies = [EvictionPolicy; DATABASES as usize];
 #[must_use]
 pub fn floor_reserve(limit: u64) -> u64 {
     (8 << 20) + limit / 128
+}
+
+/// Whether an entry with this limit may evict keys, if the data grows by `growth` bytes first.
+#[must_use]
+pub fn may_evict(State { store, metadata, .. }: &State, limit: MemoryLimit, growth: u64) -> bool {
+    let reaches = |bytes: u64, end| bytes.saturating_add(growth) >= end;
+    let mut caches = store.limits.iter().filter(|(_, it)| it.policy != EvictionPolicy::None);
+    let has_caches = store.limits.iter().any(|(_, it)| it.policy != EvictionPolicy::None);
+    let at_store_limit = limit.get().is_some_and(|(when_full, data)| {
+        (when_full != WhenFull::Refuse || has_caches)
+            && (reaches(store.databases.size(Size::Data), data)
+                || limit.floor().is_some_and(|it| reaches(store.databases.size(Size::Floor), it)))
+    });
+    at_store_limit
+        || caches.any(|(number, own)| {
+            let bytes = store.databases[metadata.db_index(number)].size(store.limited_size);
+            database_end(own).is_some_and(|end| reaches(bytes, end))
+        })
 }
 
 /// Returns whether a command or transaction is refused because the memory is full. Otherwise the

@@ -34,7 +34,7 @@ use crate::store::{HashSecret, Store, Tombstones, tier};
 
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
-pub use limits::floor_reserve;
+pub use limits::{floor_reserve, may_evict};
 use limits::{refuses_for_memory, refuses_growth, refuses_set};
 use rewind::rewind;
 

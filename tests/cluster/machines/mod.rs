@@ -12,6 +12,7 @@ mod moves;
 mod process;
 mod rebuild;
 mod refusals;
+mod regions;
 mod restore;
 mod stateful_set;
 

@@ -264,6 +264,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
             version: "0",
             run_id: "0",
             process_id: 1,
+            zone: None,
             tcp_port: 6379,
             unix_time_us: 1,
             uptime_s: 1,

@@ -76,6 +76,16 @@ fn wrong_values_are_refused_by_name() {
 }
 
 #[test]
+fn the_service_prefers_the_zone_of_the_client_only_on_request() {
+    for is_set in [false, true] {
+        let Some(mut template) = helm("template", &format!("preferSameZone={is_set}")) else {
+            return;
+        };
+        assert_eq!(succeeds(&mut template).contains("trafficDistribution: PreferClose"), is_set);
+    }
+}
+
+#[test]
 fn the_memory_limit_of_the_data_follows_that_of_the_pod() {
     for (values, expected) in [
         ("resources.limits.memory=1.5Gi", Some("1152MiB")),

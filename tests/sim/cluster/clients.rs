@@ -63,6 +63,8 @@ pub struct Op {
     is_done: bool,
     /// Whether it is a write that may be answered without an entry, or has been.
     pub is_dry: bool,
+    /// Whether it is a read that a grant has made local.
+    pub is_local: bool,
     pub called_at: Time,
     /// The number of elections before its call.
     pub elections: usize,
@@ -433,6 +435,7 @@ impl World {
             connection,
             is_done: false,
             is_dry: false,
+            is_local: false,
             called_at: self.now,
             elections: self.test.checks.elections(),
             committed: self.test.checks.ledger().end(),

@@ -346,6 +346,7 @@ impl World {
             let time = if by_leader { self.read_time(op) } else { LogTimeMs(0) };
             // R = 1 may see any earlier state, but no partial entry.
             let first = if op.is_strict() { op.committed } else { LogIndex(0) };
+            let applied = if op.is_local { applied.max(first) } else { applied };
             let is_right = effects.keys().explain(commands, outcome, (first, applied), time);
             return ensure(is_right, "a read sees one state since it was called", || {
                 format!("{}, {first}..{applied}, time {time:?}", shown())

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use kvorum_core::state::store::tier::Waiter;
 use kvorum_core::{
-    DryRunOutcome, Node, Now, Options, ReadContext, Refusal, ReplyTo, Run, WriteOutcome,
+    DryRunOutcome, FollowerRead, Node, Now, Options, ReadContext, ReadScope, Refusal, ReplyTo, Run,
+    WriteOutcome,
 };
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
@@ -140,7 +141,8 @@ impl World {
         let session = self.test.clients.session_write(op).map(|session_write| session_write.name);
         let last_write = self.test.frontends[place].last_writes.entry(op.connection).or_default();
         let context = ReadContext { to, after: *last_write, hash: None, options };
-        let read = |node: &mut Node, read: Read<'_>| {
+        let mut is_local = false;
+        let mut read = |node: &mut Node, read: Read<'_>| {
             if !node.state().fetch(Waiter::Connection(number.into()), &Request::Read(read)) {
                 return Served::Later;
             }
@@ -150,6 +152,12 @@ impl World {
                 next_run.set(Some((connection, run)));
                 return Served::Waiting;
             }
+            let (scope, after) = (ReadScope::Of(&read), context.after);
+            let is_first = is_alone && !node.has_forwarded_writes(connection);
+            is_local = node.uses_grant_for(options.quorum)
+                && node.shortcuts().is_current_for(now, &FollowerRead { scope, after, is_first });
+            let quorum = if is_local { Some(Quorum::Count(1)) } else { options.quorum };
+            let context = ReadContext { options: Options { quorum, ..options }, ..context };
             Served::of_read(node.read(now, &context, &read, &mut Vec::new()))
         };
         let mut is_dry = false;
@@ -195,6 +203,7 @@ impl World {
             self.test.forwarding.accept(to.connection, number);
         }
         self.test.clients.op_mut(number).is_dry = is_dry;
+        self.test.clients.op_mut(number).is_local = is_local;
         served
     }
 
@@ -222,7 +231,8 @@ impl World {
         }
         let session_write = self.test.clients.session_write(op);
         let effects = self.test.checks.ledger().effects();
-        if is_read && op.is_strict() {
+        // A local read need not see the entries of other keys. Its result is compared below.
+        if is_read && op.is_strict() && !op.is_local {
             self.test.checks.has_applied(place, op.committed)?;
         }
         if is_dry && !self.options.holds_version {

@@ -193,7 +193,7 @@ impl Test for Cluster {
             Event::Users => world.use_users(),
             Event::Consumer => world.add_consumer(),
             Event::Blocking(place, request) => world.receive_blocking(place, request),
-            Event::Lease(event) => world.handle_lease_event(&event),
+            Event::Lease(event) => world.handle_lease_event(&event)?,
             Event::CheckDeadlines => world.check_deadlines()?,
         }
         Ok(())
@@ -212,6 +212,7 @@ impl Test for Cluster {
                     leader_times.note(world.now, node.replicated().log_time_now(now));
                     world.check_read_lease(place, node, now)?;
                 }
+                world.check_grants(place, node, now)?;
             }
             Observation::Sent(to, message) => checks.sends(place, to, message)?,
             Observation::Synced(records) => checks.syncs(place, records),

@@ -1,8 +1,10 @@
 //! The read lease, with the faults that threaten it: while a leader holds it, no successor exists.
+//! The same is true while a member has a grant, and that member has every committed entry.
 
 use std::time::Duration;
 
 use kvorum_core::{Node, Now};
+use kvorum_protocol::{LogIndex, Term};
 
 use super::options::Options;
 use super::{Event, GROUP, World};
@@ -19,6 +21,12 @@ const DRIFT_MAX: u64 = 50;
 /// The messages to a suspended leader are delayed from this long before until this long after.
 const MARGIN: Time = 30 * MILLISECOND;
 
+/// A link that drops longer frames passes those of a grant, and no entries.
+const CONTROL_FRAME_BYTES_MAX: usize = 64;
+
+/// A holder may delay an entry for 200 ms. Clocks drift, and turns take time.
+const HOLD_MAX: Time = 300 * MILLISECOND;
+
 /// A step of a fault.
 pub enum LeaseEvent {
     /// The next fault begins.
@@ -27,6 +35,10 @@ pub enum LeaseEvent {
     Suspend(Life, Time),
     /// The machine of this process was suspended for so long.
     Resume(Life, Time),
+    /// This member has received no entries from this leader for a moment.
+    Starved(Place, Place),
+    /// The leader of this term has sent that member this entry [`HOLD_MAX`] ago.
+    Overdue(Place, Place, Term, LogIndex),
 }
 
 impl Options {
@@ -49,7 +61,7 @@ impl World {
         }
     }
 
-    pub fn handle_lease_event(&mut self, event: &LeaseEvent) {
+    pub fn handle_lease_event(&mut self, event: &LeaseEvent) -> Checked {
         match *event {
             LeaseEvent::Suspend(life, _) | LeaseEvent::Resume(life, _) if !self.is_alive(life) => {}
             LeaseEvent::Suspend(life @ (place, _), time) => {
@@ -69,9 +81,57 @@ impl World {
             LeaseEvent::Fault => {
                 let delay = self.chance.between(2 * SECOND, 4 * SECOND);
                 self.after(delay, Event::Lease(LeaseEvent::Fault));
-                self.leader(GROUP).into_iter().for_each(|leader| self.threaten_lease(leader));
+                match self.leader(GROUP) {
+                    Some(leader) if self.chance.happens(0.4) => self.threaten_grant(leader),
+                    Some(leader) => self.threaten_lease(leader),
+                    None => {}
+                }
+            }
+            LeaseEvent::Starved(place, leader) => {
+                let raft = self.node(leader).filter(|it| it.leads()).map(Node::raft);
+                let (term, last) =
+                    raft.map(|it| (it.term(), it.log().end().index)).unwrap_or_default();
+                self.after(HOLD_MAX, Event::Lease(LeaseEvent::Overdue(place, leader, term, last)));
+            }
+            LeaseEvent::Overdue(place, leader, term, index) => {
+                self.network.limit_frames(leader, place, None);
+                let raft = self.node(place).map(Node::raft).filter(|it| it.term() == term);
+                let coverage = raft.and_then(|it| it.coverage(&self.clocks_of(place)));
+                let is_live = coverage.is_none_or(|it| it.received >= index);
+                let what = format_args!("it lacks entry {index}");
+                self.machines[place].ensure(is_live, "a holder delays a write briefly", what)?;
             }
         }
+        Ok(())
+    }
+
+    /// Keeps entries from a holder, while the others can commit them.
+    fn threaten_grant(&mut self, leader: Place) {
+        let has_grant = |place: &Place| {
+            self.node(*place)
+                .is_some_and(|it| it.raft().coverage(&self.clocks_of(*place)).is_some())
+        };
+        let holders = Vec::from_iter(self.places(GROUP).filter(has_grant));
+        if holders.is_empty() {
+            return;
+        }
+        let holder = self.chance.one_of(&holders);
+        let duration = self.chance.between(200 * MILLISECOND, 900 * MILLISECOND);
+        match self.chance.below(4) {
+            0 => self.after(0, Event::Lease(LeaseEvent::Suspend(self.life(holder), duration))),
+            1 => {
+                self.note_node(holder, || "misses a transfer".to_owned());
+                self.network.clog(leader, holder, self.now + duration);
+                self.give(leader, Input::Transfer(None));
+            }
+            _ => {
+                self.note_node(holder, || "receives no entries".to_owned());
+                self.network.limit_frames(leader, holder, Some(CONTROL_FRAME_BYTES_MAX));
+                self.after(MARGIN, Event::Lease(LeaseEvent::Starved(holder, leader)));
+            }
+        }
+        let writer = self.chance.below(self.machines.len());
+        self.probe(if writer == holder { leader } else { writer }, false);
     }
 
     /// Cuts the leader off in a way that lets the other members elect a successor early.
@@ -95,6 +155,29 @@ impl World {
                 self.give(peer, Input::Lost(self.machines[leader].id));
             }
         }
+    }
+
+    /// Checks all grants during the turn of `node`, since a holder that is cut off has few turns.
+    pub fn check_grants(&self, turn: Place, node: &Node, now: &Now) -> Checked {
+        if self.options.read_lease.is_none() {
+            return Ok(());
+        }
+        let others = self.places(GROUP).filter(|place| *place != turn);
+        let others = others.filter_map(|it| Some((it, self.node(it)?, self.clocks_of(it))));
+        let (last, committed) =
+            (self.test.checks.last_elected_term(), self.test.checks.ledger().end());
+        for (place, node, now) in others.chain([(turn, node, *now)]) {
+            let Some(coverage) = node.raft().coverage(&now) else { continue };
+            let (machine, what) = (&self.machines[place], format_args!("term {last} has a leader"));
+            machine.ensure(last <= node.raft().term(), "a grant excludes a later leader", what)?;
+            let what = format_args!("it has {}, and {committed} is committed", coverage.received);
+            machine.ensure(coverage.received >= committed, "a holder has all commits", what)?;
+        }
+        Ok(())
+    }
+
+    fn clocks_of(&self, place: Place) -> Now {
+        self.machines[place].clock.now(self.now)
     }
 
     pub fn check_read_lease(&self, place: Place, node: &Node, now: &Now) -> Checked {

@@ -135,7 +135,9 @@ pub fn words(message: &Message) -> String {
         Message::StateDiffers { term, index, hash, is_majority } => {
             format!("STATE_DIFFERS term={term} index={index} hash={hash:016x} {is_majority}")
         }
-        Message::Lease(_) | Message::Durability(_) | Message::Time { .. } => format!("{message:?}"),
+        Message::Lease(_) | Message::Grant(_) | Message::Durability(_) | Message::Time { .. } => {
+            format!("{message:?}")
+        }
     }
 }
 

@@ -20,6 +20,9 @@ metadata:
   {{ include "kvorum.metadata" . }}
 spec:
   ipFamilyPolicy: PreferDualStack
+  {{- if .Values.preferSameZone }}
+  trafficDistribution: PreferClose
+  {{- end }}
   selector: {{ include "kvorum.labels" . }}
   ports:
     {{- range $name, $port := include "kvorum.clientPorts" . | fromYaml }}

@@ -8,6 +8,7 @@ use super::forward::{Forward, ForwardReport};
 use super::frame::{
     self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, kind,
 };
+use super::grant::Grant;
 use super::message::{Append, Lease, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
@@ -101,6 +102,7 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         Message::Lease(Lease { is_promise, term, monotonic_ns, wall_ms, duration_ms }) => {
             put(out, kind::LEASE, is_promise, &[term.0, monotonic_ns, wall_ms, duration_ms]);
         }
+        Message::Grant(frame) => frame.encode(out),
         Message::Durability(frame) => frame.encode(out),
         Message::Time { term, time } => put(out, kind::TIME, false, &[term.0, time.0]),
     }
@@ -165,7 +167,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             | kind::STATE_DIFFERS
             | kind::LEASE
     );
-    if kind != kind::DURABILITY && flags > u8::from(has_flag) {
+    if !matches!(kind, kind::DURABILITY | kind::GRANT) && flags > u8::from(has_flag) {
         return Err(DecodeError::Invalid("frame flags"));
     }
     let flag = flags == FLAG;
@@ -281,6 +283,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let term = leader_term(leader)?;
             Message::Lease(Lease { is_promise: flag, term, monotonic_ns, wall_ms, duration_ms })
         }
+        kind::GRANT => Message::Grant(Grant::decode(flags, body)?),
         kind::DURABILITY => Message::Durability(Durability::decode(flags, body)?),
         kind::TIME => {
             let [leader, time] = fields(body)?;

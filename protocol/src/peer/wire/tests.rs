@@ -6,6 +6,7 @@ use super::*;
 use crate::batch::BatchBuilder;
 use crate::command::{Command, Op};
 use crate::peer::frame::{Phase, SMALL_FRAME_BYTES_MAX, add_head_crc, frame_bytes};
+use crate::peer::{GrantRefusal, GrantStep};
 use crate::peer::{Level, Notice};
 
 /// The message as it travels.
@@ -63,6 +64,8 @@ fn one_of_each() -> Vec<Message> {
     let (term, last, last_term) = (Term(5), LogIndex(12), Term(4));
     let lease =
         |is_promise| Lease { is_promise, term, monotonic_ns: 1, wall_ms: 2, duration_ms: 3 };
+    let grant = |step| Message::Grant(Grant { term, process: 0xabc, request: 4, step });
+    let duration = std::time::Duration::from_micros(3001);
     let durability = |level, notice| Message::Durability(Durability { term, level, notice });
     let progress = Notice::Progress {
         setting: Level::Relaxed,
@@ -118,6 +121,10 @@ fn one_of_each() -> Vec<Message> {
         Message::StateDiffers { term, index: LogIndex(4096), hash: 0xa1, is_majority: true },
         Message::Lease(lease(false)),
         Message::Lease(lease(true)),
+        grant(GrantStep::Request),
+        grant(GrantStep::Release),
+        grant(GrantStep::Granted { duration, floor: last, time: LogTimeMs(7) }),
+        grant(GrantStep::Refused(GrantRefusal::Distant)),
         durability(Level::Always, progress),
         durability(Level::Replicated, policy),
         durability(Level::Relaxed, Notice::Vote { claim: last }),
@@ -156,6 +163,10 @@ fn every_message_round_trips_and_prints_as_a_line() {
         "STATE_DIFFERS term=5 leader=2 index=4096 hash=00000000000000a1 majority=true",
         "LEASE term=5 from=2 promise=false duration_ms=3",
         "LEASE term=5 from=2 promise=true duration_ms=3",
+        "GRANT term=5 from=2 request=4 step=request",
+        "GRANT term=5 from=2 request=4 step=release",
+        "GRANT term=5 from=2 request=4 step=granted duration_ms=3 floor=12",
+        "GRANT term=5 from=2 request=4 step=refused reason=distant",
         "DURABILITY term=5 from=2 level=always purpose=progress index=12",
         "DURABILITY term=5 from=2 level=replicated purpose=policy index=12",
         "DURABILITY term=5 from=2 level=relaxed purpose=vote index=12",

@@ -47,12 +47,29 @@ pub(crate) struct RebuildFlags {
 }
 
 pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
-    let (client, json) = (&flags.common.client, &flags.common.json);
+    rebuild_groups(&flags.groups, &flags.confirmation, &flags.common, None)
+}
+
+/// Rebuilds the groups without a majority for another command, whose step `next` follows.
+pub(crate) fn all_groups(
+    confirmation: &ConfirmationFlags,
+    flags: &Flags,
+    next: &str,
+) -> Result<(), Error> {
+    rebuild_groups(&[], confirmation, flags, Some(next))
+}
+
+fn rebuild_groups(
+    named: &[u32],
+    confirmation: &ConfirmationFlags,
+    Flags { client, json }: &Flags,
+    next: Option<&str>,
+) -> Result<(), Error> {
     let seeds = Remote::of_seeds(&client.seeds()?)?;
     let (mut confirmed, mut deadline) = (None, client.deadline());
     let (census, mut plan) = loop {
         let census = Census::take(client, &seeds)?;
-        let plan = Plan::new(&census, &flags.groups)?;
+        let plan = Plan::new(&census, named)?;
         if plan.may_change() && Instant::now() < deadline {
             pause();
             continue;
@@ -67,21 +84,21 @@ pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
             warn("the store has changed since that plan; this is the new one");
         }
         plan.print(json)?;
-        if flags.confirmation.dry_run {
+        if confirmation.dry_run {
             return check_complete(&plan);
         }
-        confirm_loss(flags.confirmation.yes, "a rebuild can lose writes, and cannot be undone")?;
+        confirm_loss(confirmation.yes, "a rebuild can lose writes, and cannot be undone")?;
         confirmed = Some(plan);
         deadline = client.deadline();
     };
     let groups = listed("group", &plan.rebuilt);
     if plan.rebuilt.is_empty() {
         check_complete(&plan)?;
-        let scope = if flags.groups.is_empty() { "every group" } else { "each named group" };
+        let scope = if named.is_empty() { "every group" } else { "each named group" };
         return json
             .print(format!("nothing to rebuild: {scope} has a leader"), &json!({"rebuilt": []}));
     }
-    if flags.confirmation.dry_run {
+    if confirmation.dry_run {
         let text = format!("the rebuild of {groups} is unfinished; finishing it loses no write");
         return json.print(text, &json!({ "groups": [], "empty": "" }));
     }
@@ -105,10 +122,10 @@ pub(super) fn run(flags: &RebuildFlags) -> Result<(), Error> {
         })?;
     }
     let cluster = census.map.group(ROOT).map_or(0, |root| root.cluster);
-    let next = match remotes[&ROOT].placement(cluster) {
+    let next = next.unwrap_or_else(|| match remotes[&ROOT].placement(cluster) {
         Ok((_, Some(_))) => "`kvorum machine list` shows the machines to replace or remove",
         _ => "add new members with `kvorum member add`",
-    };
+    });
     json.print(format!("rebuilt {groups}; {next}"), &json!({ "rebuilt": plan.rebuilt }))?;
     check_complete(&plan)?;
     if failed.is_empty() { Ok(()) } else { Err(Error::Exited(1)) }

@@ -80,6 +80,7 @@ pub fn facts() -> Facts<'static> {
             version: "0.1.0",
             run_id: "0123456789abcdef0123456789abcdef01234567",
             process_id: 99,
+            zone: None,
             tcp_port: 6379,
             unix_time_us: 1_700_000_000_000_042,
             uptime_s: 100_000,

@@ -61,6 +61,11 @@ impl ClusterEvents<'_> {
         self.0.replicated.raft.transfer(now, to)
     }
 
+    /// Releases this member's grant for good, so that no write waits for it after its stop.
+    pub fn stop_holding(self) {
+        self.0.replicated.raft.stop_holding();
+    }
+
     /// Takes the oldest unreported event, such as an election.
     #[inline]
     pub fn take_event(self) -> Option<ClusterEvent> {

@@ -100,7 +100,7 @@ pub(super) fn request_of_pod(
         && directory::groups(data).is_empty();
     settings.stateful_set.as_ref().filter(|_| is_empty)?;
     let (client, peer) = (settings.base.advertise.clone()?, settings.base.peer_advertise.clone()?);
-    let own = Machine { id, client, peer, zone: settings.zone.clone(), ..Machine::default() };
+    let own = Machine { id, client, peer, zone: settings.base.zone.clone(), ..Machine::default() };
     match placement.machine(id) {
         None => Some(Request::Add(own)),
         Some(old) => (old.client == own.client).then_some(Request::Replace(id, Some(own))),

@@ -68,7 +68,7 @@ impl Agent {
 
     /// Records the addresses and the settings. Returns false if `root` is not the assigned member.
     fn describe(&self, placement: &mut Placement, line: &MembersLine, root: Identity) -> bool {
-        let MachineSettings { base, policy, zone, .. } = &self.layout.settings;
+        let MachineSettings { base, policy, .. } = &self.layout.settings;
         let (id, node) = (self.layout.state.id, root.node);
         let Some(entry) = line.members.get(node).cloned() else { return false };
         let record = placement.machine(id).cloned();
@@ -84,7 +84,9 @@ impl Agent {
         // A learner of a sharded root may exist only for the adoption, so `adopt` decides on it.
         let stays_learner =
             record.is_none() && policy.groups == 1 && self.keeps_learners(&line.members);
-        let is_first = record.as_ref().is_none_or(|it| it.directory.is_none());
+        // A replacement has a spare node id, and keeps the recorded role, which may have changed.
+        let is_first =
+            record.as_ref().is_none_or(|it| it.directory.is_none() && id == u32::from(node.0));
         let is_listed = self.layout.entry().is_some_and(|it| it.role == Role::Learner);
         let is_learner = entry.role == Role::Learner && (stays_learner || is_first && is_listed);
         placement.put_machine(Machine {
@@ -92,7 +94,7 @@ impl Agent {
             is_learner: is_learner || record.as_ref().is_some_and(|it| it.is_learner),
             client: entry.client,
             peer: entry.peer,
-            zone: zone.clone(),
+            zone: base.zone.clone(),
             directory: Some(root.incarnation),
             policy: policy.clone(),
             capacity: self.processes.memory.limit().filter(|_| base.evict == EvictionPolicy::None),

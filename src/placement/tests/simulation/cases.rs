@@ -1,9 +1,12 @@
 //! Situations that need a certain outcome, or that random histories rarely reach.
 
-use kvorum_placement::{Goal, Request, Stage, Step, plan, warnings};
+use std::collections::BTreeSet;
+
+use kvorum_placement::{Goal, Machine, Request, Stage, Step, plan, warnings};
 use kvorum_protocol::Change;
-use rand::RngExt;
+use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
+use rand::{RngExt, SeedableRng};
 
 use crate::checks;
 use crate::world::{GIB, World, host_of, machine, policy};
@@ -234,5 +237,75 @@ mod slow {
         }
         assert!(has_risk, "no removal is refused for the order of its moves");
         assert!(accepted > crate::seeds() / 5, "only {accepted} removals are accepted");
+    }
+}
+
+#[test]
+fn a_switch_moves_all_voters_and_back_without_copying_a_group() {
+    for (voters, standby, groups) in [(3, 3, 5), (1, 1, 2), (5, 5, 3), (3, 4, 6)] {
+        let mut world = settled(&vec![0; voters as usize], groups, voters);
+        let ids = [Vec::from_iter(voters + 1..=voters + standby), Vec::from_iter(1..=voters)];
+        for id in &ids[0] {
+            let new = machine(*id, 1, &policy(groups, voters));
+            world.request(&Request::Add(Machine { is_learner: true, ..new })).unwrap();
+        }
+        world.settle();
+        for ids in &ids {
+            world.taken.clear();
+            world.request(&Request::Switch(ids.clone())).unwrap();
+            world.settle();
+            let (placement, survey) = world.observe();
+            for (group, report) in survey.groups(&placement) {
+                let hosts = Vec::from_iter(report.members.voters().map(host_of));
+                assert!(hosts.len() == voters as usize && hosts.iter().all(|it| ids.contains(it)));
+                let learners = report.members.learners().map(host_of);
+                let (left_over, others): (Vec<_>, Vec<_>) =
+                    learners.partition(|it| ids.contains(it));
+                assert_eq!(others.len(), placement.machines.len() - ids.len());
+                assert!(group.number == 1 || left_over.is_empty(), "{group:?}");
+            }
+            assert!(standby > voters || receivers(&world).is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_demoted_machine_keeps_its_members_and_gets_the_other_groups() {
+    let mut world = settled(&[0; 4], 8, 3);
+    let (before, _) = world.observe();
+    world.request(&Request::Demote(vec![1])).unwrap();
+    let refusal = world.request(&Request::Demote(vec![2])).unwrap_err();
+    assert!(refusal.contains("only 2 of the machines would take voters"), "{refusal}");
+    world.settle();
+    let (after, _) = world.observe();
+    assert!(after.groups.iter().all(|group| group.has_learner_on(1)));
+    for (group, member) in before.members_on(1) {
+        assert_eq!(after.group(group.number).unwrap().on(1).unwrap().node, member.node);
+    }
+}
+
+#[test]
+fn a_switch_ends_although_machines_fail_meanwhile() {
+    for seed in 0..100 {
+        let mut world = settled(&[0; 3], 4, 3);
+        world.random = StdRng::seed_from_u64(seed);
+        for id in 4..=6 {
+            let new = Machine { is_learner: true, ..machine(id, 1, &policy(4, 3)) };
+            world.request(&Request::Add(new)).unwrap();
+        }
+        world.settle();
+        world.request(&Request::Switch(vec![4, 5, 6])).unwrap();
+        for _ in 0..40 {
+            let (id, is_up) = (world.random.random_range(1..=6), world.random.random_bool(0.8));
+            world.host(id).is_up = is_up;
+            world.tick();
+        }
+        (1..=6).for_each(|id| world.host(id).is_up = true);
+        world.settle();
+        let (placement, survey) = world.observe();
+        for (group, report) in survey.groups(&placement) {
+            let hosts = BTreeSet::from_iter(report.members.voters().map(host_of));
+            assert_eq!((hosts, group.members.len()), ([4, 5, 6].into(), 6), "seed {seed}");
+        }
     }
 }

@@ -238,6 +238,7 @@ impl World {
                 directory,
                 state: *state,
                 successor: *successor,
+                is_learner: record.is_learner,
                 ..host.settings.clone()
             };
             if machine != *record {

@@ -127,7 +127,7 @@ const MEMCACHED: [Metric; 2] = [
     ),
 ];
 
-const CLUSTER: [Metric; 22] = [
+const CLUSTER: [Metric; 24] = [
     gauge(
         "kvorum_condition",
         "Whether this node has the condition in the label.",
@@ -168,9 +168,27 @@ const CLUSTER: [Metric; 22] = [
     gauge("kvorum_is_leader", "Whether this node is the leader.", |source, out| {
         source.report().for_each(|report| out.one(u8::from(report.node.leader == Some(report.id))));
     }),
-    gauge("kvorum_has_read_lease", "Whether this node holds the read lease.", |source, out| {
-        source.report().for_each(|it| out.one(u8::from(it.holds_read_lease == Some(true))));
-    }),
+    gauge(
+        "kvorum_has_read_lease",
+        "Whether this node holds the read lease, or a grant.",
+        |source, out| {
+            source.report().for_each(|it| out.one(u8::from(it.holds_read_lease == Some(true))));
+        },
+    ),
+    counter(
+        "kvorum_follower_reads_total",
+        "Linearizable reads at a follower with a read lease: local, or why the leader was asked.",
+        |source, out| {
+            for (path, count) in source.report().flat_map(|it| it.read_paths.counts()) {
+                out.labeled("path", path.name(), count);
+            }
+        },
+    ),
+    gauge(
+        "kvorum_data_age_seconds",
+        "Time since this node last had all the writes that its leader reported as committed.",
+        |source, out| source.report().for_each(|it| out.one(it.data_age.as_secs_f64())),
+    ),
     gauge("kvorum_term", "Current Raft term.", |source, out| {
         source.report().for_each(|report| out.one(report.node.term.0));
     }),

@@ -30,13 +30,6 @@ fn failure(node: &Node, refusal: Refusal) -> Response {
     }
 }
 
-/// Returns an upper bound for the age of a node's state. If the node has not caught up since its
-/// start, that is the age of its last entry.
-fn state_age(node: &Node) -> Duration {
-    let of_last_entry = || node.state().read_time.0.saturating_sub(node.store().time().0);
-    node.raft().state_age().unwrap_or_else(|| Duration::from_millis(of_last_entry()))
-}
-
 /// The progress of a write or a barrier.
 enum Submission {
     Unsent,
@@ -264,7 +257,7 @@ impl Progress {
             }
         }
         if let (Freshness::Stale(age_max), None) = (read.freshness, &self.render) {
-            self.age = if self.is_confirmed { Duration::ZERO } else { state_age(node) };
+            self.age = if self.is_confirmed { Duration::ZERO } else { node.data_age() };
             if !self.is_confirmed && (self.age > age_max || !scope.host.has_local_data()) {
                 self.deadline = scope.quorum_deadline();
                 return self.confirm(scope);

@@ -352,6 +352,7 @@ impl MemcachedFrontend {
             is_timed: lifecycle.is_timed,
             is_authorized,
             is_alone,
+            is_first: self.replies.is_empty(),
             ..RequestOptions::default()
         };
         let tag = self.replies.next_tag();

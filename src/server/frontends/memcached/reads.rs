@@ -166,17 +166,23 @@ impl MemcachedFrontend {
     ) -> Result<(), Pause> {
         let Exchange { client, turn, input_bytes, .. } = exchange;
         self.barrier = Barrier::default();
+        let mut covered_bytes = *input_bytes;
         if !client.may_read_now(turn, None, None) {
             let mut call = CallBuilder::new(self.port.database, b"EXISTS", scratch);
             call.push(key);
             let (tag, request) =
                 (self.replies.next_tag(), Request::Read(Read::Call(call.finish())));
-            let options = RequestOptions { is_authorized: true, ..RequestOptions::default() };
+            let options =
+                RequestOptions { is_authorized: true, is_first: true, ..RequestOptions::default() };
             let outcome =
                 client.execute(turn, tag, &request, &options, |it, _| self.barrier.complete(it));
             self.replies.settle(outcome, None)?;
+            if self.replies.is_empty() && !turn.node.leads() {
+                // A grant has made only this key current.
+                covered_bytes = 0;
+            }
         }
-        self.barrier.covered_bytes = *input_bytes;
+        self.barrier.covered_bytes = covered_bytes;
         self.barrier.is_own = true;
         if self.replies.is_empty() { Ok(()) } else { Err(Pause::Replies) }
     }

@@ -28,7 +28,7 @@ use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
-use kvorum_protocol::{Copies, ErrorCode, Limits, LogIndex, Quorum, Request, Response};
+use kvorum_protocol::{Copies, ErrorCode, Limits, LogIndex, Request, Response};
 use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
@@ -585,9 +585,7 @@ impl RespFrontend {
             version = version.and(Some(Version::Resp2));
         }
         let tag = self.replies.next_tag();
-        // After `READONLY`, reads use this node's state, even on a follower.
-        let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
-        let level = is_local.then_some(Quorum::Count(1));
+        let level = if matches!(request, Request::Read(_)) { self.read_level(turn) } else { None };
         let options = RequestOptions {
             level,
             hash,
@@ -596,6 +594,7 @@ impl RespFrontend {
             version,
             dialect,
             is_alone: out.is_last && self.replies.is_empty(),
+            is_first: self.replies.is_empty(),
             is_plain: command.is_plain(),
             is_costly: command.is_costly(),
             may_return_value: command.may_return_value(),

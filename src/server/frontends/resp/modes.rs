@@ -2,7 +2,7 @@
 
 use kvorum_commands::{CommandNumber, Destination, Mode, PlainCommand, reject_by_mode};
 use kvorum_protocol::resp::{Arguments, Shape, parse_integer};
-use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Response};
 use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
@@ -19,6 +19,16 @@ const TRY_AGAIN: Response<'_> = Response::Reply {
 };
 
 impl RespFrontend {
+    /// Returns the R of a read, unless it is the default. After `READONLY`, a read uses this node's
+    /// state, even without a leader. Clients also send that to read in their own zone, so a member
+    /// with a grant keeps their reads linearizable.
+    #[inline(always)]
+    pub(super) fn read_level(&self, turn: &mut TurnContext<'_>) -> Option<Quorum> {
+        let is_stale = self.state.is_read_only()
+            && !(turn.node.uses_grant_for(None) && turn.node.shortcuts().has_grant(turn.now));
+        is_stale.then_some(Quorum::Count(1))
+    }
+
     /// Returns the slot of a command that a cluster port certainly neither rejects nor redirects.
     #[inline]
     pub(super) fn served_slot(

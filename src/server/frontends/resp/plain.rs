@@ -6,7 +6,7 @@
 
 use kvorum_commands::{Action, CommandNumber, Mode, PlainCommand};
 use kvorum_protocol::resp::{Arguments, Reply, Shape, encode};
-use kvorum_protocol::{Command, LogIndex, Op, Quorum, Read, Request, Response};
+use kvorum_protocol::{Command, LogIndex, Op, Read, Request, Response};
 use kvorum_state::store::KeyHash;
 
 use super::{RespFrontend, send_bulk};
@@ -109,7 +109,7 @@ impl RespFrontend {
         }
         let (number, start) = (command.begin(&mut self.state), out.len());
         let lifecycle = Lifecycle::begin(turn, client, number, args.len(), command.reads());
-        let level = (command.reads() && self.state.is_read_only()).then_some(Quorum::Count(1));
+        let level = if command.reads() { self.read_level(turn) } else { None };
         let is_answered = match hash {
             Some(hash) if self.replies.is_empty() => {
                 *is_current =

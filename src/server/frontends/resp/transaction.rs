@@ -151,7 +151,8 @@ impl RespFrontend {
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
-        let is_alone = out.is_last && self.replies.is_empty();
+        let is_first = self.replies.is_empty();
+        let is_alone = is_first && out.is_last;
         // A local command such as `HELLO` can change the version midway.
         let final_version = version.filter(|_| open.is_none());
         let dialect = self.state.search_dialect();
@@ -180,6 +181,7 @@ impl RespFrontend {
             timeout,
             is_timed,
             is_alone,
+            is_first,
             version: final_version,
             dialect,
             ..RequestOptions::default()
