@@ -139,14 +139,7 @@ impl Connection {
 
     /// Fails unless all machines can move the voters off a demoted one.
     pub fn check_demotes(&self) -> Result<(), Error> {
-        let version = self.root.report()?.extension.cluster_version;
-        if Rules::of(version.try_into().unwrap_or(u16::MAX)).demotes_machines {
-            return Ok(());
-        }
-        Err(Error::Refused(format!(
-            "this needs cluster version {RELEASE_0_1_6}, but the store has {version}; upgrade all \
-             machines, without --hold-cluster-version"
-        )))
+        check_demotes(&self.root.report()?)
     }
 
     /// Reads the placement, and surveys its groups.
@@ -167,6 +160,17 @@ impl Connection {
     }
 }
 
+fn check_demotes(report: &store::Report) -> Result<(), Error> {
+    let version = report.extension.cluster_version;
+    if Rules::of(version.try_into().unwrap_or(u16::MAX)).demotes_machines {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "this needs cluster version {RELEASE_0_1_6}, but the store has {version}; upgrade all \
+         machines, without --hold-cluster-version"
+    )))
+}
+
 /// Fails unless these machines exist and respond, and are enough for the voters or all that
 /// respond. This needs no leader.
 pub fn check_running(seeds: &Seeds, ids: &[u32]) -> Result<(), Error> {
@@ -185,7 +189,8 @@ pub fn check_running(seeds: &Seeds, ids: &[u32]) -> Result<(), Error> {
         let refused = |cause| Error::Refused(format!("machine {id} {cause}; nothing has changed"));
         let machine =
             placement.machine(*id).ok_or_else(|| refused("is not in the store".into()))?;
-        any.report_of(&machine.client).map_err(|it| refused(format!("does not respond ({it})")))?;
+        let report = any.report_of(&machine.client);
+        check_demotes(&report.map_err(|it| refused(format!("does not respond ({it})")))?)?;
     }
     let (named, mut others): (Vec<_>, Vec<_>) =
         placement.machines.iter().partition(|it| ids.contains(&it.id));

@@ -2,10 +2,11 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Options, Reply};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
 use kvorum_protocol::{Read, Request};
 
 use crate::support::cluster::Cluster;
@@ -138,6 +139,43 @@ fn a_read_after_readonly_sees_the_last_write_with_a_grant_and_needs_no_leader_wi
     (1..=3).filter(|it| *it != id).for_each(|it| cluster.kill(it));
     until("the grant ends", || (cluster.node(id).status("read_lease") == "no").then_some(()));
     assert_eq!(ask(&mut reader, "EXISTS n"), ":1");
+}
+
+#[test]
+fn a_read_after_readonly_at_the_leader_sees_the_writes_of_a_followers_clients() {
+    let cluster = Cluster::start_with(3, 0, &FLAGS);
+    let leader = cluster.leader();
+    until("it has the lease", || {
+        (cluster.node(leader).status("read_lease") == "yes").then_some(())
+    });
+    let [mut writer, mut reader] =
+        [cluster.followers()[0], leader].map(|id| Resp::connect(cluster.address(id)));
+    assert_eq!(ask(&mut reader, "READONLY"), "+OK");
+    for _ in 0..200 {
+        let value = ask(&mut writer, "INCR n");
+        assert_eq!(ask(&mut reader, "GET n").rsplit(' ').next(), Some(&value[1..]));
+    }
+}
+
+#[test]
+fn reads_beside_a_blocked_command_never_pause_their_connection() {
+    let cluster = Cluster::start_with(3, 0, &FLAGS);
+    let id = cluster.followers()[0];
+    holder(&cluster, id);
+    let (mut connection, mut call) = (cluster.node(id).binary(), Vec::new());
+    Call::encode(
+        0,
+        ["XREAD", "BLOCK", "0", "STREAMS", "s", "$"].map(str::as_bytes).into_iter(),
+        &mut call,
+    );
+    let (start, head) = (Instant::now(), RequestHead::default());
+    let blocked = Request::Read(Read::Call(Call::decode(&call).unwrap()));
+    connection.send(head, &blocked, start + PATIENCE).unwrap();
+    // The pause would begin after 20 ms.
+    while start.elapsed() < Duration::from_millis(200) {
+        connection.send(head, &Request::Read(Read::Get(b"k")), start + PATIENCE).unwrap();
+        assert!(matches!(connection.receive(start + PATIENCE).unwrap().1, Reply::NotFound));
+    }
 }
 
 #[test]

@@ -118,6 +118,8 @@ pub enum Message {
         id: u64,
         /// The commit index when the request arrived.
         index: LogIndex,
+        /// The leader's log time, for a member that accepts cluster version 12.
+        time: Option<LogTimeMs>,
     },
     /// Asks for the receiver's last durable entry, for reads with an explicit R.
     DurableRequest {

@@ -65,7 +65,7 @@ impl fmt::Display for Trace<'_> {
             Message::ReadIndexRequest { term, id } => {
                 write!(f, "READ_INDEX_REQUEST term={term} from={from} id={id}")
             }
-            Message::ReadIndexReply { term, id, index } => {
+            Message::ReadIndexReply { term, id, index, .. } => {
                 write!(f, "READ_INDEX_REPLY term={term} leader={from} id={id} index={index}")
             }
             Message::Forward(Forward { term, first, ref commands, .. }) => {

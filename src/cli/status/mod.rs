@@ -319,8 +319,11 @@ fn leader_problem(rows: &[Row], client: &Client) -> Option<String> {
 /// Names a leader that a rebuild has removed, and that still accepts writes.
 fn replaced_leader(rows: &[Row]) -> Option<String> {
     let rebuilds = |row: &Row| Some(generation(row.field("term")?.parse().ok()?));
-    let latest = rows.iter().filter_map(rebuilds).max();
-    let row = rows.iter().find(|it| it.field("role") == Some("leader") && rebuilds(it) < latest)?;
+    let is_replaced = |row: &&Row| {
+        let mut peers = rows.iter().filter(|it| it.field("group") == row.field("group"));
+        row.field("role") == Some("leader") && peers.any(|it| rebuilds(it) > rebuilds(row))
+    };
+    let row = rows.iter().find(is_replaced)?;
     Some(format!(
         "{} still leads the members that a rebuild has removed, and its writes will be lost; stop \
          those members, or let them reach the rebuilt ones",
@@ -667,6 +670,7 @@ b:1             2   follower  7
         };
         assert!(of("id=2 role=leader term=7").unwrap().starts_with("old:1 still leads"));
         assert_eq!(of("id=2 role=follower term=7"), None);
+        assert_eq!(of("id=2 role=leader term=7 group=2"), None);
         assert_eq!(of("id=5 role=leader term=1000000000"), None);
     }
 

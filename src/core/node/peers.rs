@@ -87,7 +87,8 @@ impl Node {
                 self.replicated.update_read_time(now);
                 self.requests.on_read_index_request(&mut self.replicated, from, id);
             }
-            Message::ReadIndexReply { term, id, index } => {
+            Message::ReadIndexReply { term, id, index, time } => {
+                time.inspect(|time| self.replicated.raft.receive_log_time(now, from, term, *time));
                 self.requests.queries.answer(id, from, term, index)
             }
             Message::DurableReply { id, last, last_term, .. } if id != ANNOUNCEMENT_ID => {

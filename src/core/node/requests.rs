@@ -25,6 +25,12 @@ impl Node {
         self.requests.forwarding.awaited_write(connection).is_some()
     }
 
+    /// Whether any connection has a pending [`wait`](Node::wait).
+    #[must_use]
+    pub fn has_waits(&self) -> bool {
+        self.requests.waits.count() > 0
+    }
+
     /// Like [`write_as`](Node::write_as), for a write that no user change affects.
     #[inline]
     pub fn write(

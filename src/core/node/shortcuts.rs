@@ -8,6 +8,7 @@ use kvorum_state::store::KeyHash;
 use crate::node::Node;
 use crate::options::{DryRunOutcome, ReadContext};
 use crate::output::ReplyTo;
+use crate::replicated::ReplicatedState;
 use crate::requests::authorization::Principal;
 use crate::requests::local_reads::{FollowerRead, ReadPaths};
 use crate::requests::runs::Run;
@@ -100,10 +101,17 @@ impl Shortcuts<'_> {
         self.0.requests.is_current_for(&mut self.0.replicated, now, read)
     }
 
-    /// Whether this member has a leader and a grant. It requests grants, as it does for any read.
-    pub fn has_grant(self, now: &Now) -> bool {
-        self.0.replicated.raft.want_grant();
-        self.0.raft().leader().is_some() && self.0.raft().coverage(now).is_some()
+    /// Whether this member holds the read lease, or has a leader and a grant, and the default R is
+    /// a majority. It requests grants, as it does for any read.
+    #[inline]
+    pub fn has_lease_or_grant(self, now: &Now) -> bool {
+        let ReplicatedState { config, raft, .. } = &mut self.0.replicated;
+        if config.read_lease.is_none() || config.read_quorum != Quorum::Majority {
+            return false;
+        }
+        raft.want_grant();
+        raft.leadership().holds_lease(now)
+            || raft.leader().is_some() && raft.coverage(now).is_some()
     }
 
     /// Makes the pending reads of a connection, from `first` on, execute right before the entry of

@@ -261,18 +261,18 @@ impl Local {
         if self.clocks.begin_sending(self.now, self.config.heartbeat) {
             for member in to {
                 self.send_clock_now(*member);
-                self.send_log_time(*member);
+                if let Some(time) = self.log_time_for(*member) {
+                    let term = self.election.term();
+                    self.outbox.ready.messages.push((*member, Message::Time { term, time }));
+                }
             }
         }
     }
 
-    /// On a leader, sends its log time to a member whose version supports it.
-    fn send_log_time(&mut self, to: NodeId) {
-        if self.accepts_log_time(to) && self.election.leader() == Some(self.config.id) {
-            let time = self.log_time(&self.last_now());
-            let term = self.election.term();
-            self.outbox.ready.messages.push((to, Message::Time { term, time }));
-        }
+    /// On a leader, returns its log time for a member whose version supports it.
+    fn log_time_for(&self, to: NodeId) -> Option<LogTimeMs> {
+        let is_shared = self.accepts_log_time(to) && self.election.leader() == Some(self.config.id);
+        is_shared.then(|| self.log_time(&self.last_now()))
     }
 
     /// Returns both clocks as of the last event.
@@ -374,12 +374,12 @@ impl Raft {
         clocks.corrected = Some(time);
     }
 
-    /// On a leader, sends its log time to a member.
-    pub(crate) fn send_log_time(&mut self, to: NodeId) {
-        self.local.send_log_time(to);
+    /// On a leader, returns the log time to send to a member.
+    pub(crate) fn log_time_for(&self, to: NodeId) -> Option<LogTimeMs> {
+        self.local.log_time_for(to)
     }
 
-    /// Handles a TIME frame. It changes neither the term nor the leader.
+    /// Handles the log time in a frame. It changes neither the term nor the leader.
     pub(crate) fn receive_log_time(
         &mut self,
         now: &Now,

@@ -146,7 +146,6 @@ fn path_within(
     }
     // A read computes TTLs from `read_time`, which follows a jump of the leader's clock sooner.
     let time = time.max(state.read_time);
-    inject_bug!(replicated, LocalReadIgnoresExpiry, return ReadPath::Local);
     let has_expired = match scope {
         ReadScope::Of(read) => may_see_expired(state, read, None, time),
         // Only entries end their leases and sessions.

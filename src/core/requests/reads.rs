@@ -69,8 +69,9 @@ pub(super) fn lasting_refusal(replicated: &ReplicatedState) -> Option<Refusal> {
 fn answer_query(replicated: &mut ReplicatedState, FollowerQuery { by, id, index }: FollowerQuery) {
     // The follower cannot apply the read index until it learns that it is committed.
     replicated.raft.await_commit(Some(by), index);
-    replicated.raft.send(by, Message::ReadIndexReply { term: replicated.raft.term(), id, index });
-    replicated.raft.send_log_time(by);
+    // A frame of its own could be lost or late, and a dry run would then see an earlier time.
+    let (term, time) = (replicated.raft.term(), replicated.raft.log_time_for(by));
+    replicated.raft.send(by, Message::ReadIndexReply { term, id, index, time });
 }
 
 impl Requests {
@@ -530,13 +531,15 @@ impl Requests {
             first.map_or(time, |it| time.min(LogIndex(it.0 - 1)))
         };
         // If the log has no capacity for a later time, the check is repeated at its present end.
+        // A `WATCH` must not wait like that, because the later reads of its connection would not.
         let (end, follows_announced) = (replicated.raft.log().end().index, time.is_none());
-        if follows_announced && end <= applied {
+        let time = time.unwrap_or(end.max(applied.next()));
+        let after = Some(time).filter(|it| *it > applied).map(before_writes);
+        let Some(after) = after.filter(|it| *it > applied) else { return Some(read) };
+        if follows_announced && (after > end || watched_keys(&read.read.borrow()).is_some()) {
             self.replies.refuse(read.to, Refusal::Busy);
             return None;
         }
-        let after = Some(time.unwrap_or(end)).filter(|it| *it > applied).map(before_writes);
-        let Some(after) = after.filter(|it| *it > applied) else { return Some(read) };
         let condition = Some(condition.without_announced());
         self.reads.push(after, PendingRead { after, condition, follows_announced, ..read });
         None

@@ -115,8 +115,6 @@ pub enum Bug {
     GrantIgnoresSuspension,
     /// A holder reads a key that a received entry changes.
     LocalReadMissesWrite,
-    /// A holder reads a key whose TTL may have passed.
-    LocalReadIgnoresExpiry,
     /// A delayed release ends a later grant.
     LateReleaseEndsGrant,
     /// A leader sends `TimeoutNow` while grants are valid.
@@ -418,7 +416,7 @@ impl Bug {
     ];
 
     /// The bugs of the grants, with at least one for each of their rules.
-    pub const OF_GRANTS: [Bug; 12] = [
+    pub const OF_GRANTS: [Bug; 11] = [
         Bug::GrantOutlastsLease,
         Bug::LaggingHolderKeepsGrant,
         Bug::LeaderEndsGrantEarly,
@@ -428,7 +426,6 @@ impl Bug {
         Bug::OldGrantCountsAsNew,
         Bug::GrantIgnoresSuspension,
         Bug::LocalReadMissesWrite,
-        Bug::LocalReadIgnoresExpiry,
         Bug::LateReleaseEndsGrant,
         Bug::TransferKeepsGrants,
     ];

@@ -187,6 +187,7 @@ impl BinaryFrontend {
             is_authorized: false,
             is_alone: out.is_last && self.waiting == 0,
             is_first: self.waiting == 0,
+            may_wait_long: self.may_wait_long,
             is_concurrent: true,
             version: None,
             is_node_command: is_node_command(command),

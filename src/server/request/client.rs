@@ -33,6 +33,8 @@ pub struct ClientState {
     pub last_unlogged_write: LogIndex,
     /// Whether its only pending request is a write that may be answered without an entry.
     pub awaits_unlogged_write: bool,
+    /// Since when each of its reads at a follower with a grant has followed a pending one.
+    pub(super) reads_overlap_since: Option<Instant>,
     /// The largest value among its unapplied writes, as of the last check.
     pub(super) unapplied_value_bytes: usize,
     /// Estimated reply bytes of its waiting requests. Reset when nothing waits.
@@ -94,6 +96,7 @@ impl ClientState {
             last_write: LogIndex(0),
             last_unlogged_write: LogIndex(0),
             awaits_unlogged_write: false,
+            reads_overlap_since: None,
             unapplied_value_bytes: 0,
             waiting_bytes: 0,
             window: Window::new(),

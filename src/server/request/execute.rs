@@ -10,8 +10,8 @@ use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
 use kvorum_core::{
-    DryRunOutcome, FollowerRead, Options, ReadContext, ReadOutcome, ReadScope, Refusal, ReplyTo,
-    Wait, WriteOutcome,
+    DryRunOutcome, FollowerRead, Instant, Options, ReadContext, ReadOutcome, ReadScope, Refusal,
+    ReplyTo, Wait, WriteOutcome,
 };
 use kvorum_protocol::cluster_version::announced;
 use kvorum_protocol::resp::Version;
@@ -27,6 +27,11 @@ use crate::admission::TOO_MANY_OF_USER;
 use crate::request::{ClientState, Login, status};
 use crate::stats::latencies::{Group, reason_of};
 use crate::{clock, shards};
+
+/// A connection whose reads have overlapped for this long pauses until they are answered, so that
+/// a follower can answer the next ones with its grant. On a busy shared connection, each read
+/// would otherwise follow one that waits for the leader.
+const OVERLAP_MAX: Duration = Duration::from_millis(20);
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
@@ -63,6 +68,8 @@ pub struct RequestOptions {
     pub is_alone: bool,
     /// Its connection has nothing pending. Only then may a follower answer a read with its grant.
     pub is_first: bool,
+    /// An earlier request of its connection, such as a blocked pop, may stay pending.
+    pub may_wait_long: bool,
     /// The requests of the connection are independent: a search may see later writes, and no
     /// window makes one wait for the others.
     pub is_concurrent: bool,
@@ -650,7 +657,13 @@ impl ClientState {
         let outcome = turn.node.read(turn.now, &reader, read, turn.scratch);
         match outcome {
             Ok(ReadOutcome::Later) => return outcome,
-            Ok(ReadOutcome::Waiting { value_bytes }) => self.expect_read_values(read, value_bytes),
+            Ok(ReadOutcome::Waiting { value_bytes }) => {
+                self.expect_read_values(read, value_bytes);
+                let is_long = |since: &mut Instant| turn.now.monotonic.since(*since) > OVERLAP_MAX;
+                if self.reads_overlap_since.take_if(is_long).is_some() {
+                    self.pause_until_answered();
+                }
+            }
             _ => {}
         }
         self.admission_deadline = None;
@@ -660,16 +673,20 @@ impl ClientState {
     /// Whether this follower's grant lets it answer a linearizable read from its state.
     #[inline(never)]
     fn is_current_for(
-        &self,
+        &mut self,
         turn: &mut TurnContext<'_>,
         read: &Read<'_>,
         options: &RequestOptions,
     ) -> bool {
-        let is_first = options.is_first && !turn.node.has_forwarded_writes(self.id);
+        let (now, has_writes) = (clock::now(), turn.node.has_forwarded_writes(self.id));
+        let is_first = options.is_first && !has_writes;
+        // The pause would last as long as a blocked command or a `WAIT` does.
+        let waits_briefly = !has_writes && !options.may_wait_long && !turn.node.has_waits();
+        let overlaps = !is_first && waits_briefly && turn.node.shortcuts().has_lease_or_grant(&now);
+        self.reads_overlap_since =
+            overlaps.then(|| self.reads_overlap_since.unwrap_or(now.monotonic));
         let (scope, after) = (ReadScope::Of(read), self.last_write.max(options.min_version));
-        turn.node
-            .shortcuts()
-            .is_current_for(&clock::now(), &FollowerRead { scope, after, is_first })
+        turn.node.shortcuts().is_current_for(&now, &FollowerRead { scope, after, is_first })
     }
 
     /// Returns an upper bound on the length of any value in the connection's unapplied writes.

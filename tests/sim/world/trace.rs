@@ -102,7 +102,7 @@ pub fn words(message: &Message) -> String {
         Message::Clock { term, wall_ms } => format!("CLOCK term={term} wall_ms={wall_ms}"),
         Message::TimeoutNow { term } => format!("TIMEOUT_NOW term={term}"),
         Message::ReadIndexRequest { term, id } => format!("READ_INDEX_REQUEST term={term} id={id}"),
-        Message::ReadIndexReply { term, id, index } => {
+        Message::ReadIndexReply { term, id, index, .. } => {
             format!("READ_INDEX_REPLY term={term} id={id} index={index}")
         }
         Message::Forward(forward) => {

@@ -16,7 +16,7 @@ use crate::limits::{LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MA
 use crate::types::{LogIndex, LogTimeMs, Term};
 
 /// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired`,
-/// `is_majority` or `is_promise`.
+/// `is_majority`, `is_promise`, or the presence of a log time.
 const FLAG: u8 = 1;
 
 /// A frame received after the handshake.
@@ -69,7 +69,10 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         Message::ReadIndexRequest { term, id } => {
             put(out, kind::READ_INDEX_REQUEST, false, &[term.0, id]);
         }
-        Message::ReadIndexReply { term, id, index } => {
+        Message::ReadIndexReply { term, id, index, time: Some(time) } => {
+            put(out, kind::READ_INDEX_REPLY, true, &[term.0, id, index.0, time.0]);
+        }
+        Message::ReadIndexReply { term, id, index, time: None } => {
             put(out, kind::READ_INDEX_REPLY, false, &[term.0, id, index.0]);
         }
         Message::Forward(ref forward) => forward.encode(out),
@@ -164,6 +167,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             | kind::VOTE_REQUEST
             | kind::VOTE_REPLY
             | kind::APPEND_REJECT
+            | kind::READ_INDEX_REPLY
             | kind::STATE_DIFFERS
             | kind::LEASE
     );
@@ -240,9 +244,19 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let [own, id] = fields(body)?;
             Message::ReadIndexRequest { term: term(own)?, id }
         }
+        kind::READ_INDEX_REPLY if flag => {
+            let [leader, id, read, time] = fields(body)?;
+            let (term, time) = (leader_term(leader)?, Some(LogTimeMs(time)));
+            Message::ReadIndexReply { term, id, index: index(read)?, time }
+        }
         kind::READ_INDEX_REPLY => {
             let [leader, id, read] = fields(body)?;
-            Message::ReadIndexReply { term: leader_term(leader)?, id, index: index(read)? }
+            Message::ReadIndexReply {
+                term: leader_term(leader)?,
+                id,
+                index: index(read)?,
+                time: None,
+            }
         }
         kind::FORWARD => Message::Forward(Forward::decode(bytes)?),
         kind::FORWARD_REPORT => Message::ForwardReport(ForwardReport::decode(bytes)?),

@@ -95,7 +95,7 @@ fn one_of_each() -> Vec<Message> {
         Message::Clock { term, wall_ms: 1_790_000_000_000 },
         Message::TimeoutNow { term },
         Message::ReadIndexRequest { term, id: 77 },
-        Message::ReadIndexReply { term, id: 77, index: LogIndex(12) },
+        Message::ReadIndexReply { term, id: 77, index: LogIndex(12), time: Some(LogTimeMs(7)) },
         Message::Forward(Forward {
             term,
             origin: u64::MAX,
@@ -386,7 +386,7 @@ fn any_message() -> impl Strategy<Value = Message> {
                 },
                 8 => Message::TimeoutNow { term },
                 9 => Message::ReadIndexRequest { term, id },
-                10 => Message::ReadIndexReply { term, id, index: last },
+                10 => Message::ReadIndexReply { term, id, index: last, time: None },
                 11 => Message::DurableRequest { term, id },
                 12 => Message::DurableReply { term, id, last, last_term },
                 13 => Message::StateHashRequest { term, index: last },

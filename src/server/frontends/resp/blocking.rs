@@ -2,7 +2,7 @@
 
 use kvorum_commands::Workaround;
 use kvorum_protocol::resp::{Shape, encode};
-use kvorum_protocol::{Command, Op, Quorum, Read, Request};
+use kvorum_protocol::{Command, Op, Read, Request};
 use kvorum_replica::blocking::may_wait;
 
 use super::RespFrontend;
@@ -37,7 +37,7 @@ impl RespFrontend {
         }
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
-        let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
+        let level = if shape == Shape::Read { self.read_level(turn)? } else { None };
         let options =
             RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
         let mut closes = false;

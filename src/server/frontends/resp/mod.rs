@@ -75,6 +75,8 @@ pub struct RespFrontend {
     /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
     /// before the next flush.
     held: Vec<u8>,
+    /// Whether the last read after `READONLY` has had the default R.
+    was_read_linearizable: bool,
     errors: Errors,
     saved: SavedCommands,
     /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
@@ -331,6 +333,7 @@ impl RespFrontend {
             addresses: listener::addresses_of(socket, peer),
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
+            was_read_linearizable: false,
             exec: None,
             reports: VecDeque::new(),
             wait_caps: Vec::new(),
@@ -585,7 +588,7 @@ impl RespFrontend {
             version = version.and(Some(Version::Resp2));
         }
         let tag = self.replies.next_tag();
-        let level = if matches!(request, Request::Read(_)) { self.read_level(turn) } else { None };
+        let level = if matches!(request, Request::Read(_)) { self.read_level(turn)? } else { None };
         let options = RequestOptions {
             level,
             hash,

@@ -7,7 +7,7 @@ use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
 use crate::discovery::cluster_master;
-use crate::request::{ClientState, TurnContext};
+use crate::request::{ClientState, Pause, TurnContext};
 use crate::shards::{Routing, owner_address};
 
 const CLUSTER_DOWN: Response<'_> =
@@ -20,13 +20,25 @@ const TRY_AGAIN: Response<'_> = Response::Reply {
 
 impl RespFrontend {
     /// Returns the R of a read, unless it is the default. After `READONLY`, a read uses this node's
-    /// state, even without a leader. Clients also send that to read in their own zone, so a member
-    /// with a grant keeps their reads linearizable.
+    /// state, even without a leader. Clients also send that to read in their own zone, so the read
+    /// lease and its grants keep their reads linearizable.
+    ///
+    /// # Errors
+    /// A stale read must wait, or it could return an older value than a pending linearizable one.
     #[inline(always)]
-    pub(super) fn read_level(&self, turn: &mut TurnContext<'_>) -> Option<Quorum> {
-        let is_stale = self.state.is_read_only()
-            && !(turn.node.uses_grant_for(None) && turn.node.shortcuts().has_grant(turn.now));
-        is_stale.then_some(Quorum::Count(1))
+    pub(super) fn read_level(
+        &mut self,
+        turn: &mut TurnContext<'_>,
+    ) -> Result<Option<Quorum>, Pause> {
+        if !self.state.is_read_only() {
+            return Ok(None);
+        }
+        let is_linearizable = turn.node.shortcuts().has_lease_or_grant(turn.now);
+        if !is_linearizable && self.was_read_linearizable && !self.replies.is_empty() {
+            return Err(Pause::Replies);
+        }
+        self.was_read_linearizable = is_linearizable;
+        Ok((!is_linearizable).then_some(Quorum::Count(1)))
     }
 
     /// Returns the slot of a command that a cluster port certainly neither rejects nor redirects.

@@ -107,9 +107,12 @@ impl RespFrontend {
         if turn.has_tiering() && command.reads() && !self.fetch(client, turn, command, args, hash) {
             return Some(Err(Pause::Backlog));
         }
+        let level = match if command.reads() { self.read_level(turn) } else { Ok(None) } {
+            Ok(level) => level,
+            Err(pause) => return Some(Err(pause)),
+        };
         let (number, start) = (command.begin(&mut self.state), out.len());
         let lifecycle = Lifecycle::begin(turn, client, number, args.len(), command.reads());
-        let level = if command.reads() { self.read_level(turn) } else { None };
         let is_answered = match hash {
             Some(hash) if self.replies.is_empty() => {
                 *is_current =
