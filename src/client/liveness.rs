@@ -5,6 +5,9 @@
 //! queues behind them, in the socket or in a proxy. The client cannot tell a slow link from a
 //! frozen server, so the growth is limited to leave the call time for another server. The limit
 //! does not apply to the last bytes of an upload, which may all be in a proxy.
+//!
+//! A server is also silent while it executes a long command. So the caller can
+//! [allow a longer silence](Liveness::allow_silence_until) where it has a reason to expect one.
 
 use std::time::{Duration, Instant};
 
@@ -38,12 +41,26 @@ pub(crate) struct Liveness {
     large: Vec<(u32, usize, Duration)>,
     /// The timeout of the latest request.
     timeout: Duration,
+    /// No PING times out before this time.
+    busy_until: Instant,
 }
 
 impl Liveness {
     pub(crate) fn new(now: Instant) -> Liveness {
-        let (large, timeout) = (Vec::new(), Duration::ZERO);
-        Liveness { alive_at: now, pinged_at: None, written_bytes: 0, last_bytes: 0, large, timeout }
+        Liveness {
+            alive_at: now,
+            pinged_at: None,
+            written_bytes: 0,
+            last_bytes: 0,
+            large: Vec::new(),
+            timeout: Duration::ZERO,
+            busy_until: now,
+        }
+    }
+
+    /// Lets no PING time out before `time`.
+    pub(crate) fn allow_silence_until(&mut self, time: Instant) {
+        self.busy_until = self.busy_until.max(time);
     }
 
     /// Records a request of `bytes`.
@@ -107,7 +124,10 @@ impl Liveness {
                 time(bytes.min(TRANSIT_BYTES_MAX as usize)).min(timeout / TIMEOUT_PART)
             })
             .fold(time(self.last_bytes), Duration::max);
-        self.pinged_at.unwrap_or(self.alive_at) + SILENCE_MAX + extension
+        match self.pinged_at {
+            None => self.alive_at + SILENCE_MAX + extension,
+            Some(at) => (at + SILENCE_MAX + extension).max(self.busy_until),
+        }
     }
 }
 

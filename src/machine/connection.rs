@@ -18,6 +18,9 @@ use crate::{Error, Seeds};
 /// The time after which a group counts as having no leader. The other groups wait this long for it.
 pub const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+const NO_MACHINES: &str =
+    "the cluster has no machines yet; start all its nodes with --groups, or use `kvorum member`";
+
 /// The connections to the groups of a store.
 pub struct Connection {
     /// The servers of the root, with the options of all connections.
@@ -178,13 +181,16 @@ pub fn check_running(seeds: &Seeds, ids: &[u32]) -> Result<(), Error> {
     let remote =
         |servers: &[String]| Remote::new(options.clone(), servers, format!("group {ROOT}"));
     let any = remote(&seeds.servers)?;
-    let placement = seeds.servers.iter().find_map(|server| {
+    let placements = seeds.servers.iter().filter_map(|server| {
         let cluster = any.report_of(server).ok()?.status.group.cluster;
-        remote(std::slice::from_ref(server)).ok()?.placement(cluster).ok()?.1
+        Some(remote(std::slice::from_ref(server)).ok()?.placement(cluster).ok()?.1)
     });
-    let placement = placement.ok_or_else(|| {
-        Error::Refused("no machine responds; name the first port of one in --servers".to_owned())
-    })?;
+    let mut placements = placements.peekable();
+    let cause = match placements.peek() {
+        Some(_) => NO_MACHINES,
+        None => "no machine responds; name the first port of one in --servers",
+    };
+    let placement = placements.flatten().next().ok_or_else(|| Error::Refused(cause.to_owned()))?;
     for id in ids {
         let refused = |cause| Error::Refused(format!("machine {id} {cause}; nothing has changed"));
         let machine =
@@ -223,10 +229,6 @@ fn report(remote: &Remote, group: &Group) -> Result<(Report, Status), Error> {
 impl Stored {
     /// Returns the placement, which a command needs.
     pub fn required(&self) -> Result<&Placement, Error> {
-        self.placement.as_ref().ok_or_else(|| {
-            let message = "the cluster has no machines yet; start all its nodes with --groups, or \
-                           use `kvorum member`";
-            Error::Refused(message.to_owned())
-        })
+        self.placement.as_ref().ok_or_else(|| Error::Refused(NO_MACHINES.to_owned()))
     }
 }

@@ -137,10 +137,10 @@ impl Cluster {
         let (now, bytes, node) = (self.now(), encode(line), &mut self.nodes[at]);
         let (read, before) = (Read::Call(Call::decode(&bytes).unwrap()), node.read_paths());
         let read = FollowerRead { scope: ReadScope::Of(&read), after: LogIndex(0), is_first: true };
-        let is_local = node.shortcuts().is_current_for(&now, &read);
+        let path = node.shortcuts().path_of(&now, &read);
         let mut counts = node.read_paths().counts().zip(before.counts());
-        let ((path, _), _) = counts.find(|(after, before)| after != before).unwrap();
-        assert_eq!(is_local, path == ReadPath::Local);
+        let ((counted, _), _) = counts.find(|(after, before)| after != before).unwrap();
+        assert_eq!(counted, path);
         path
     }
 }
@@ -294,4 +294,17 @@ fn a_leader_of_the_previous_release_gets_no_request() {
     cluster.path(HOLDER, "GET k");
     cluster.pass(200);
     assert_eq!(cluster.nodes[HOLDER].raft().lack_of_grant(), "old_leader");
+}
+
+#[test]
+fn a_late_frame_does_not_set_back_the_time_of_a_member() {
+    let mut cluster = Cluster::new(|config| config);
+    cluster.link = |_, _, message| Some(if let Message::Time { .. } = message { 200 } else { 0 });
+    cluster.pass(60);
+    cluster.link = |_, _, _| Some(0);
+    for _ in 0..250 {
+        cluster.pass(1);
+        let time = |at: usize| cluster.nodes[at].replicated().log_time_now(&cluster.now()).0;
+        assert!(time(0).abs_diff(time(HOLDER)) <= 2);
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvorum_core::{
     Answer, FollowerRead, Node, NodeConfig, Now, Output, RaftRole, ReadContext, ReadOutcome,
-    ReadScope, Reply, ReplyTo, SessionBounds,
+    ReadPath, ReadScope, Reply, ReplyTo, SessionBounds,
 };
 use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::command::Call;
@@ -213,8 +213,8 @@ impl Test for Power {
             let (key, mut scratch) = (number.to_le_bytes(), Vec::new());
             let scope = ReadScope::Of(&Read::Get(&key));
             let read = FollowerRead { scope, after: LogIndex(0), is_first: true };
-            let is_local =
-                node.uses_grant_for(Some(quorum)) && node.shortcuts().is_current_for(now, &read);
+            let is_local = node.uses_grant_for(Some(quorum))
+                && node.shortcuts().path_of(now, &read) == ReadPath::Local;
             let quorum = if is_local { Quorum::Count(1) } else { quorum };
             let options = kvorum_core::Options { quorum: Some(quorum), timeout: None };
             let context = ReadContext {

@@ -122,6 +122,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Handshake, kind::HELLO..=kind::REFUSED) => HANDSHAKE_FRAME_BYTES_MAX,
         (Phase::Open, kind::APPEND | kind::FORWARD) => PEER_FRAME_BYTES_MAX,
         (Phase::Open, kind::PROBE) => APPEND_HEAD_BYTES + 16,
+        (Phase::Open, kind::READ_INDEX_REPLY) => FRAME_HEAD_BYTES + 5 * 8,
         (Phase::Open, kind::GRANT) => super::grant::GRANT_BYTES,
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
         (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,

@@ -119,7 +119,7 @@ pub enum Message {
         /// The commit index when the request arrived.
         index: LogIndex,
         /// The leader's log time, for a member that accepts cluster version 12.
-        time: Option<LogTimeMs>,
+        time: Option<LeaderTime>,
     },
     /// Asks for the receiver's last durable entry, for reads with an explicit R.
     DurableRequest {
@@ -201,9 +201,18 @@ pub enum Message {
     Time {
         /// The leader's term.
         term: Term,
-        /// The log time that a batch would have got when the leader sent this message.
-        time: LogTimeMs,
+        /// The time.
+        time: LeaderTime,
     },
+}
+
+/// A reading of the leader's log time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderTime {
+    /// The log time that a batch would have got when the leader sent the message.
+    pub log: LogTimeMs,
+    /// The leader's monotonic clock at that moment. It orders the readings of one term.
+    pub monotonic_ns: u64,
 }
 
 /// A chunk of a snapshot file. The file's own checksums protect the bytes, and the receiver

@@ -121,7 +121,7 @@ impl fmt::Display for Trace<'_> {
                 write!(f, "DURABILITY term={term} from={from} level={} {notice}", level.name())
             }
             Message::Time { term, time } => {
-                write!(f, "TIME term={term} leader={from} time={}", time.0)
+                write!(f, "TIME term={term} leader={from} time={}", time.log.0)
             }
         }
     }

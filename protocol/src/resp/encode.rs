@@ -131,6 +131,14 @@ fn encode_other(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Re
         Response::NotLeader { .. } if shape.is_wait() => {
             reply.error(b"ERR WAIT cannot be used with replica instances.");
         }
+        // Every member serves reads, so this node has been removed.
+        Response::NotLeader { .. } if !shape.is_write() => {
+            reply.failure(
+                shape,
+                ErrorCode::NoLeader,
+                "this node has left the cluster; use another",
+            );
+        }
         Response::NotLeader { .. } => {
             reply.error(b"READONLY You can't write against a read only replica.");
         }
@@ -521,6 +529,16 @@ mod tests {
             ":0\\r\\n:9\\r\\n:10\\r\\n:123\\r\\n:1000\\r\\n:18446744073709551615\\r\\n\
              :-1\\r\\n:-9223372036854775808\\r\\n"
         );
+    }
+
+    #[test]
+    fn a_read_at_a_removed_member_is_not_refused_as_a_write() {
+        for (shape, code) in [(Shape::Value, "-TRYAGAIN "), (Shape::Done, "-READONLY ")] {
+            let mut out = Vec::new();
+            let refusal = Response::NotLeader { leader: "127.0.0.1:1" };
+            encode(&mut out, Version::Resp2, shape, &refusal);
+            assert!(out.starts_with(code.as_bytes()), "{}", out.escape_ascii());
+        }
     }
 
     #[test]

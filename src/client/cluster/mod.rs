@@ -169,7 +169,7 @@ impl Cluster {
         mut now: Instant,
     ) -> Result<CallResult, Error> {
         let deadline = retry.deadline();
-        let mut failures = FailedAttempts::default();
+        let (mut failures, mut abandoned_at) = (FailedAttempts::default(), None);
         loop {
             let mut state = self.lock();
             let node = match retry.next(&mut state.router, now) {
@@ -188,29 +188,30 @@ impl Cluster {
             drop(state);
             head.timeout_ms = timeout_ms(deadline.saturating_duration_since(now));
             let along = asks_members.then_some(&Request::Members);
-            let missed = match ask(&pool, Call { head, request, along, deadline }, now) {
-                Ok(Answer { reply, came_at, news }) => {
-                    let is_read = matches!(request, Request::Read(_));
-                    let round_trip = (is_read && !asks_members).then(|| came_at - now);
-                    now = came_at;
-                    let mut state = self.lock();
-                    state.learn(node, news, &self.home, now);
-                    let heard = Heard::from(&reply);
-                    let router = &mut state.router;
-                    let verdict = retry.heard(router, node, &heard, round_trip, now);
-                    drop(state);
-                    match verdict {
-                        Verdict::Done => return Ok(CallResult::Reply(reply)),
-                        Verdict::NewSession => return Ok(CallResult::NewSession),
-                        Verdict::Again => failures.error_reply(pool, reply),
-                        Verdict::Fail(end) => {
-                            return Err(FailedAttempt::error_reply(pool, reply).error(end));
+            let missed =
+                match ask(&pool, Call { head, request, along, deadline, abandoned_at }, now) {
+                    Ok(Answer { reply, came_at, news }) => {
+                        let is_read = matches!(request, Request::Read(_));
+                        let round_trip = (is_read && !asks_members).then(|| came_at - now);
+                        now = came_at;
+                        let mut state = self.lock();
+                        state.learn(node, news, &self.home, now);
+                        let heard = Heard::from(&reply);
+                        let router = &mut state.router;
+                        let verdict = retry.heard(router, node, &heard, round_trip, now);
+                        drop(state);
+                        match verdict {
+                            Verdict::Done => return Ok(CallResult::Reply(reply)),
+                            Verdict::NewSession => return Ok(CallResult::NewSession),
+                            Verdict::Again => failures.error_reply(pool, reply),
+                            Verdict::Fail(end) => {
+                                return Err(FailedAttempt::error_reply(pool, reply).error(end));
+                            }
                         }
+                        continue;
                     }
-                    continue;
-                }
-                Err(missed) => missed,
-            };
+                    Err(missed) => missed,
+                };
             now = Instant::now();
             let mut state = self.lock();
             match missed {
@@ -222,6 +223,9 @@ impl Cluster {
                     });
                 }
                 Miss::Lost { failure, may_have_arrived } => {
+                    if may_have_arrived && failure == Failure::Silent {
+                        abandoned_at = Some(now);
+                    }
                     let router = &mut state.router;
                     let verdict = match failure.is_lasting() {
                         true => retry.met_stranger(router, node, now),
@@ -293,7 +297,8 @@ impl Cluster {
             let left = deadline.saturating_duration_since(now);
             let head = RequestHead { timeout_ms: timeout_ms(left), ..Default::default() };
             let end = |reason| End { reason, is_open: false };
-            match ask(pool, Call { head, request, along: None, deadline }, now) {
+            match ask(pool, Call { head, request, along: None, deadline, abandoned_at: None }, now)
+            {
                 Ok(Answer { reply: Reply::Error { code, message }, .. }) => {
                     let end = end(EndReason::Refused(code));
                     return Err(Error::of(end, None).at(server).with_message(message));

@@ -62,8 +62,7 @@ struct State {
     /// `None` while a thread is receiving.
     receiver: Option<Box<Receiver>>,
     liveness: Liveness,
-    /// No PING times out before this time.
-    hashing_until: Instant,
+    opened_at: Instant,
     used_at: Instant,
     news: Option<Reply>,
     /// A reusable list of threads to wake.
@@ -104,6 +103,8 @@ pub struct Call<'a> {
     pub along: Option<&'a Request<'a>>,
     /// The request's deadline.
     pub deadline: Instant,
+    /// When an earlier attempt was abandoned, because its server was silent.
+    pub abandoned_at: Option<Instant>,
 }
 
 /// The result of a successful call.
@@ -173,6 +174,11 @@ impl Link {
         let id = state.put(call.head, call.request, Wanted::ByCaller, now);
         let bytes = state.output.len() - before;
         state.liveness.on_request(id, bytes, call.deadline.saturating_duration_since(now));
+        // This server has answered a handshake since then. If it falls silent too, it is probably
+        // executing the request, and a further attempt would only start that again.
+        if call.abandoned_at.is_some_and(|at| at <= state.opened_at) {
+            state.liveness.allow_silence_until(call.deadline);
+        }
         loop {
             if let Some(reply) = state.waiting.take(id) {
                 state.used_at = now;
@@ -280,7 +286,7 @@ impl Link {
         now: Instant,
         deadline: Instant,
     ) -> (MutexGuard<'a, State>, Instant) {
-        let sign_due = state.sign_due();
+        let sign_due = state.liveness.deadline();
         drop(state);
         let until_sign = sign_due.saturating_duration_since(now);
         let until_deadline = deadline.saturating_duration_since(now);
@@ -386,7 +392,7 @@ impl State {
             is_full: false,
             receiver: Some(Box::new(receiver)),
             liveness: Liveness::new(now),
-            hashing_until: now,
+            opened_at: now,
             used_at: now,
             news: None,
             to_wake: Vec::new(),
@@ -407,7 +413,7 @@ impl State {
         if let Request::Write(Command { op: Op::Call(call), .. }) = request
             && call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"ACL"))
         {
-            self.hashing_until = now + HASHING_TIMEOUT;
+            self.liveness.allow_silence_until(now + HASHING_TIMEOUT);
         }
         let id = self.waiting.add(by);
         let before = self.output.len();
@@ -455,12 +461,6 @@ impl State {
     fn has_capacity(&mut self, now: Instant) {
         self.is_full = false;
         self.liveness.on_writable(now);
-    }
-
-    /// Returns the deadline for the server's next response.
-    fn sign_due(&self) -> Instant {
-        let due = self.liveness.deadline();
-        if self.liveness.is_pinged() { due.max(self.hashing_until) } else { due }
     }
 
     /// Delivers the received replies to their callers.
@@ -537,11 +537,12 @@ mod tests {
         words.push(&value);
         let request = &Request::Write(Command::new(Op::Call(words.finish())));
         let (head, deadline) = (RequestHead::default(), now + Duration::from_millis(40));
-        assert_eq!(link.call(&Call { head, request, along: None, deadline }, now), Err(Miss::Late));
+        let call = Call { head, request, along: None, deadline, abandoned_at: None };
+        assert_eq!(link.call(&call, now), Err(Miss::Late));
         let mut state = link.lock();
         state.liveness.on_input(now);
         let extension = Duration::from_millis(10);
-        assert_eq!(state.sign_due(), now + crate::liveness::SILENCE_MAX + extension);
+        assert_eq!(state.liveness.deadline(), now + crate::liveness::SILENCE_MAX + extension);
     }
 
     /// A sender that finds the connection broken wakes the callers whose replies have arrived.
@@ -585,7 +586,7 @@ mod tests {
                 state.put(RequestHead::default(), &request, Wanted::Discard, now);
             }
             state.liveness.on_ping(now);
-            assert_eq!(state.sign_due(), now + timeout);
+            assert_eq!(state.liveness.deadline(), now + timeout);
         }
     }
 }

@@ -67,7 +67,7 @@ impl Server {
 }
 
 fn call<'a>(request: &'a Request<'a>, deadline: Instant) -> Call<'a> {
-    Call { head: RequestHead::default(), request, along: None, deadline }
+    Call { head: RequestHead::default(), request, along: None, deadline, abandoned_at: None }
 }
 
 /// The parts of a request that the scripts inspect.

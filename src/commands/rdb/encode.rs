@@ -11,6 +11,9 @@ use super::writer::Writer;
 use super::{Result, array, module, stream, types};
 use crate::keyspace::Value;
 
+/// The most that an element adds to [`Value::size`], besides its name and its value.
+const ELEMENT_OVERHEAD_MAX: usize = 32;
+
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
 pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
     dump(value, Dialect::Redis8_8, bytes_max).map(|(payload, _)| payload)
@@ -59,6 +62,9 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         Kind::Array => return array::write(writer, collection.array().unwrap_or_default()),
         Kind::Stream => return collection.stream().map_or(Ok(()), |it| stream::write(writer, it)),
     };
+    // A collection that is far too large is refused before any of it is copied.
+    let overhead = collection.len() * ELEMENT_OVERHEAD_MAX;
+    writer.reserve(Value::Collection(collection).size().saturating_sub(overhead))?;
     writer.raw(&[type_byte])?;
     if let Some(earliest) = earliest {
         writer.require(Version::REDIS_7_4);
@@ -83,4 +89,27 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         }
         _ => writer.string(element.name()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::cluster_version::NEWEST;
+
+    use super::*;
+    use crate::rdb::{Budget, decode};
+
+    #[test]
+    fn a_list_that_is_far_too_large_is_refused_before_it_is_copied() {
+        let mut list = Writer::new(usize::MAX, Dialect::Redis8_8);
+        list.raw(&[types::LIST]).unwrap();
+        list.count(100);
+        (0..100).for_each(|_| list.string(&[b'x'; 1000]).unwrap());
+        let payload = list.finish();
+        let list = decode(&payload, &mut Budget::new(100, 1 << 20), NEWEST).unwrap();
+        assert_eq!(encode(list.as_ref(), payload.len()).unwrap(), payload);
+        let Value::Collection(list) = list.as_ref() else { panic!("it is a list") };
+        let mut writer = Writer::new(90_000, Dialect::Redis8_8);
+        assert!(write_collection(&mut writer, list).is_err());
+        assert!(writer.finish().len() < 100);
+    }
 }

@@ -40,8 +40,15 @@ impl Writer {
         self.version = self.version.max(version);
     }
 
+    /// Makes space for this many more bytes, or fails if they exceed the limit.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result {
+        check_limit("payload", self.out.len() + bytes, self.bytes_max)?;
+        self.out.reserve(bytes);
+        Ok(())
+    }
+
     pub(super) fn raw(&mut self, bytes: &[u8]) -> Result {
-        check_limit("payload", self.out.len() + bytes.len(), self.bytes_max)?;
+        self.reserve(bytes.len())?;
         self.out.extend_from_slice(bytes);
         Ok(())
     }

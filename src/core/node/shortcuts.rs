@@ -10,19 +10,19 @@ use crate::options::{DryRunOutcome, ReadContext};
 use crate::output::ReplyTo;
 use crate::replicated::ReplicatedState;
 use crate::requests::authorization::Principal;
-use crate::requests::local_reads::{FollowerRead, ReadPaths};
+use crate::requests::local_reads::{FollowerRead, ReadPath, ReadPaths};
 use crate::requests::runs::Run;
 use crate::time::Now;
 
 impl Node {
-    /// Whether a read with this R should first try [`Shortcuts::is_current_for`].
+    /// Whether a read with this R should first try [`Shortcuts::path_of`].
     #[inline(always)]
     #[must_use]
     pub fn uses_grant_for(&self, quorum: Option<Quorum>) -> bool {
         self.replicated.uses_grant_for(quorum)
     }
 
-    /// Returns the results of [`Shortcuts::is_current_for`].
+    /// Returns the results of [`Shortcuts::path_of`].
     #[must_use]
     pub fn read_paths(&self) -> ReadPaths {
         self.requests.local_reads.paths
@@ -93,12 +93,13 @@ impl Shortcuts<'_> {
         requests.dry_run(replicated, shards, now, context, write, scratch)
     }
 
-    /// Whether this member's grant makes a read linearizable, if it is executed next with R = 1.
+    /// Returns and counts the path of a read. A [local](ReadPath::Local) one is linearizable if it
+    /// is executed next, with R = 1.
     ///
     /// The caller must have read `now` after the request had arrived. The time of the turn is too
     /// early: the thread may have been stopped before it read the socket.
-    pub fn is_current_for(self, now: &Now, read: &FollowerRead<'_>) -> bool {
-        self.0.requests.is_current_for(&mut self.0.replicated, now, read)
+    pub fn path_of(self, now: &Now, read: &FollowerRead<'_>) -> ReadPath {
+        self.0.requests.path_of(&mut self.0.replicated, now, read)
     }
 
     /// Whether this member holds the read lease, or has a leader and a grant, and the default R is

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::VOTERS_MAX;
-use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::{LeaderTime, Message};
 use kvorum_protocol::{LogTimeMs, NodeId, Term};
 
 use crate::raft::Raft;
@@ -109,8 +109,8 @@ pub struct Clocks {
     own: Option<Reading>,
     /// The last readings of the other voters.
     others: Vec<(NodeId, Reading)>,
-    /// The last log time that another member has sent as the leader of a term.
-    of_leader: Option<(Term, Reading)>,
+    /// The last log time that another member has sent as the leader of a term, and its arrival.
+    of_leader: Option<(Term, LeaderTime, Instant)>,
     /// The log time that this leader gave when it last followed the clocks.
     assigned: Option<Reading>,
     /// The latest time observed by a read that waits for the next batch. That batch must not be
@@ -270,9 +270,10 @@ impl Local {
     }
 
     /// On a leader, returns its log time for a member whose version supports it.
-    fn log_time_for(&self, to: NodeId) -> Option<LogTimeMs> {
+    fn log_time_for(&self, to: NodeId) -> Option<LeaderTime> {
         let is_shared = self.accepts_log_time(to) && self.election.leader() == Some(self.config.id);
-        is_shared.then(|| self.log_time(&self.last_now()))
+        is_shared
+            .then(|| LeaderTime { log: self.log_time(&self.last_now()), monotonic_ns: self.now.0 })
     }
 
     /// Returns both clocks as of the last event.
@@ -291,9 +292,9 @@ impl Local {
     /// Returns the log time of the present leader, or of the last one while there is none.
     fn time_of_leader(&self, now: Instant) -> Option<LogTimeMs> {
         inject_bug!(self, TimeStandsStillAtFollower, return Some(LogTimeMs(0)));
-        let (term, reading) = self.clocks.of_leader?;
+        let (term, time, at) = self.clocks.of_leader?;
         let is_current = term == self.election.term() || self.election.leader().is_none();
-        is_current.then(|| LogTimeMs(reading.carried_to(now)))
+        is_current.then(|| LogTimeMs(Reading { ms: time.log.0, at }.carried_to(now)))
     }
 
     /// Sends this node's clock to a member.
@@ -375,7 +376,7 @@ impl Raft {
     }
 
     /// On a leader, returns the log time to send to a member.
-    pub(crate) fn log_time_for(&self, to: NodeId) -> Option<LogTimeMs> {
+    pub(crate) fn log_time_for(&self, to: NodeId) -> Option<LeaderTime> {
         self.local.log_time_for(to)
     }
 
@@ -385,12 +386,14 @@ impl Raft {
         now: &Now,
         from: NodeId,
         term: Term,
-        time: LogTimeMs,
+        time: LeaderTime,
     ) {
         let Local { election, clocks, .. } = &mut self.local;
-        if term == election.term() && election.leader() == Some(from) {
-            // The time may go back: the leader's clock may have been corrected before any entry.
-            clocks.of_leader = Some((term, Reading { ms: time.0, at: now.monotonic }));
+        // Log time cannot order the frames: the leader's clock may be corrected before any entry.
+        let is_late = (clocks.of_leader)
+            .is_some_and(|(of, last, _)| of == term && time.monotonic_ns < last.monotonic_ns);
+        if term == election.term() && election.leader() == Some(from) && !is_late {
+            clocks.of_leader = Some((term, time, now.monotonic));
         }
     }
 }

@@ -106,7 +106,7 @@ impl Holding {
     }
 }
 
-/// What a valid grant guarantees at one moment.
+/// The bounds on the committed state that a valid grant guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coverage {
     /// No later entry is committed.

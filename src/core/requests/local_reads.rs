@@ -4,15 +4,13 @@
 //! a read, unless an unapplied entry may change the result, or a TTL may have passed. Any other
 //! read requests the leader's read index, as it does without a grant.
 
-use kvorum_commands::PlainCommand;
 use kvorum_crash::inject_bug;
-use kvorum_protocol::resp::Args;
 use kvorum_protocol::{LogIndex, Quorum, Read};
 
 use crate::raft::Coverage;
 use crate::replicated::ReplicatedState;
 use crate::requests::Requests;
-use crate::requests::read_time::may_see_expired;
+use crate::requests::read_time::{any_key, may_see_expired};
 use crate::requests::unapplied_keys::UnappliedKeys;
 use crate::time::Now;
 
@@ -101,18 +99,18 @@ impl Requests {
     ) -> Quorum {
         let quorum = replicated.config.barrier_quorum();
         let read = FollowerRead { scope, after: LogIndex(0), is_first: true };
-        let is_local =
-            replicated.uses_grant_for(Some(quorum)) && self.is_current_for(replicated, now, &read);
+        let is_local = replicated.uses_grant_for(Some(quorum))
+            && self.path_of(replicated, now, &read) == ReadPath::Local;
         if is_local { Quorum::Count(1) } else { quorum }
     }
 
-    /// See [`Shortcuts::is_current_for`](crate::Shortcuts::is_current_for).
-    pub(crate) fn is_current_for(
+    /// See [`Shortcuts::path_of`](crate::Shortcuts::path_of).
+    pub(crate) fn path_of(
         &mut self,
         replicated: &mut ReplicatedState,
         now: &Now,
         read: &FollowerRead<'_>,
-    ) -> bool {
+    ) -> ReadPath {
         replicated.raft.want_grant();
         let LocalReads { unapplied, paths } = &mut self.local_reads;
         let path = match replicated.raft.coverage(now) {
@@ -121,7 +119,7 @@ impl Requests {
             Some(coverage) => path_within(replicated, unapplied, coverage, read.scope),
         };
         paths.0[path as usize] += 1;
-        path == ReadPath::Local
+        path
     }
 }
 
@@ -138,9 +136,16 @@ fn path_within(
         let item = || state.store.item(state.metadata.db_index(database), key);
         state.store.leases.has_any() && item().is_some_and(|it| it.lease().is_some())
     };
-    let is_affected = received > applied
-        && (!unapplied.scan(replicated, received)
-            || any_key(scope, |db, key| unapplied.contains(key, applied) || is_leased(db, key)));
+    let is_written = |unapplied: &UnappliedKeys| match scope {
+        // A read of no keys is a barrier.
+        ReadScope::Of(Read::GetMany(keys) | Read::Exists(keys)) if keys.is_empty() => true,
+        ReadScope::Of(read) => {
+            any_key(read, |db, key| unapplied.contains(key, applied) || is_leased(db, key))
+        }
+        ReadScope::Services => false,
+    };
+    let is_affected =
+        received > applied && (!unapplied.scan(replicated, received) || is_written(unapplied));
     if is_affected || !replicated.is_readable() || replicated.first_readable() > applied {
         return ReadPath::Write;
     }
@@ -152,23 +157,4 @@ fn path_within(
         ReadScope::Services => false,
     };
     if has_expired { ReadPath::Expiry } else { ReadPath::Local }
-}
-
-/// Whether a scope has a key that passes `test` with its database, or may have any key.
-fn any_key(scope: ReadScope<'_>, test: impl Fn(u8, &[u8]) -> bool) -> bool {
-    match scope {
-        ReadScope::Services => false,
-        ReadScope::Of(Read::Get(key) | Read::Length(key)) => test(0, key),
-        // A read of no keys is a barrier.
-        ReadScope::Of(Read::GetMany(keys) | Read::Exists(keys)) => {
-            keys.is_empty() || keys.iter().any(|key| test(0, key))
-        }
-        ReadScope::Of(Read::Call(call)) => {
-            let mut args = Args::new();
-            let args = args.load(*call);
-            PlainCommand::of(args)
-                .is_none_or(|it| it.keys(args).any(|key| test(call.database(), key)))
-        }
-        ReadScope::Of(Read::Transaction(_)) => true,
-    }
 }

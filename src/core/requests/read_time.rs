@@ -95,27 +95,26 @@ pub(super) fn may_see_expired(
             deadline.is_some_and(|deadline| deadline <= time)
         }
         _ if !store.expiry().ends_by(time) => false,
-        Read::GetMany(keys) | Read::Exists(keys) => has_expired(state, time, 0, keys.iter()),
+        _ => any_key(read, |database, key| {
+            let item = store.item(state.metadata.db_index(database), key);
+            item.and_then(Item::deadline).is_some_and(|deadline| deadline <= time)
+        }),
+    }
+}
+
+/// Whether a read has a key that passes `test` with its database, or may have any key.
+pub(super) fn any_key(read: &Read<'_>, test: impl Fn(u8, &[u8]) -> bool) -> bool {
+    match read {
+        Read::Get(key) | Read::Length(key) => test(0, key),
+        Read::GetMany(keys) | Read::Exists(keys) => keys.iter().any(|key| test(0, key)),
         Read::Call(call) => {
             let mut args = Args::new();
             let args = args.load(*call);
             PlainCommand::of(args)
-                .is_none_or(|it| has_expired(state, time, call.database(), it.keys(args)))
+                .is_none_or(|it| it.keys(args).any(|key| test(call.database(), key)))
         }
         Read::Transaction(_) => true,
     }
-}
-
-/// Whether one of the keys exists at log time, and expires by `time`.
-fn has_expired<'k>(
-    state: &State,
-    time: LogTimeMs,
-    database: u8,
-    keys: impl Iterator<Item = &'k [u8]>,
-) -> bool {
-    let db_index = state.metadata.db_index(database);
-    keys.filter_map(|key| state.store.item(db_index, key)?.deadline())
-        .any(|deadline| deadline <= time)
 }
 
 /// Like `time_for`, for reads on followers, which may access any key.

@@ -185,7 +185,7 @@ impl BinaryFrontend {
             min_version: head.min_version,
             hash: next.hash,
             is_authorized: false,
-            is_alone: out.is_last && self.waiting == 0,
+            is_last: out.is_last,
             is_first: self.waiting == 0,
             may_wait_long: self.may_wait_long,
             is_concurrent: true,

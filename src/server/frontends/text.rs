@@ -192,12 +192,10 @@ impl TextFrontend {
             self.resp_mode = self.resp_mode.filter(|_| is_greeting(&rest[..length], &limits));
             let with_collections =
                 matches!(line, Ok(Line::Call(Call::Watch { with_collections: true, .. })));
-            let is_first = self.replies.is_empty();
-            let is_alone = is_first && length == rest.len();
             let options = RequestOptions {
                 with_collections,
-                is_alone,
-                is_first,
+                is_last: length == rest.len(),
+                is_first: self.replies.is_empty(),
                 ..RequestOptions::default()
             };
             let request = match line {

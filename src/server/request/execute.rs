@@ -10,8 +10,8 @@ use kvorum_commands::{CommandNumber, ExportCommand, drops_index};
 use kvorum_core::delays::Delay;
 use kvorum_core::search::Search;
 use kvorum_core::{
-    DryRunOutcome, FollowerRead, Instant, Options, ReadContext, ReadOutcome, ReadScope, Refusal,
-    ReplyTo, Wait, WriteOutcome,
+    DryRunOutcome, FollowerRead, Instant, Options, ReadContext, ReadOutcome, ReadPath, ReadScope,
+    Refusal, ReplyTo, Wait, WriteOutcome,
 };
 use kvorum_protocol::cluster_version::announced;
 use kvorum_protocol::resp::Version;
@@ -63,9 +63,8 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
     /// A read waits until this index is applied.
     pub min_version: LogIndex,
-    /// The request is the last one of the input, and its connection has nothing pending. Only then
-    /// may a write get a dry run, during which the connection pauses.
-    pub is_alone: bool,
+    /// The request is the last one of the input.
+    pub is_last: bool,
     /// Its connection has nothing pending. Only then may a follower answer a read with its grant.
     pub is_first: bool,
     /// An earlier request of its connection, such as a blocked pop, may stay pending.
@@ -95,6 +94,15 @@ pub struct RequestOptions {
     pub with_collections: bool,
     /// The core times a read whose reply comes later.
     pub is_timed: bool,
+}
+
+impl RequestOptions {
+    /// Whether no other request of the connection is pending or follows. Only then may a write get
+    /// a dry run, during which the connection pauses.
+    #[inline]
+    fn is_alone(&self) -> bool {
+        self.is_first && self.is_last
+    }
 }
 
 impl ClientState {
@@ -304,7 +312,7 @@ impl ClientState {
                     outcome => outcome,
                 }
             }
-            _ if !options.is_alone || self.access.is_group => {
+            _ if !options.is_alone() || self.access.is_group => {
                 self.write(turn, tag, command, options)
             }
             _ => match self.dry_run(turn, tag, command, options) {
@@ -528,7 +536,7 @@ impl ClientState {
                 self.admission_deadline = None;
                 self.note_admitted(turn, command);
                 let is_appended = matches!(outcome, WriteOutcome::Waiting(_));
-                if is_appended && options.is_plain && !options.is_alone {
+                if is_appended && options.is_plain && !options.is_alone() {
                     self.begin_run(turn, options);
                 }
                 return Ok(count_pending(turn));
@@ -682,11 +690,12 @@ impl ClientState {
         let is_first = options.is_first && !has_writes;
         // The pause would last as long as a blocked command or a `WAIT` does.
         let waits_briefly = !has_writes && !options.may_wait_long && !turn.node.has_waits();
-        let overlaps = !is_first && waits_briefly && turn.node.shortcuts().has_lease_or_grant(&now);
+        let (scope, after) = (ReadScope::Of(read), self.last_write.max(options.min_version));
+        let path = turn.node.shortcuts().path_of(&now, &FollowerRead { scope, after, is_first });
+        let overlaps = path == ReadPath::Pipeline && !is_first && waits_briefly;
         self.reads_overlap_since =
             overlaps.then(|| self.reads_overlap_since.unwrap_or(now.monotonic));
-        let (scope, after) = (ReadScope::Of(read), self.last_write.max(options.min_version));
-        turn.node.shortcuts().is_current_for(&now, &FollowerRead { scope, after, is_first })
+        path == ReadPath::Local
     }
 
     /// Returns an upper bound on the length of any value in the connection's unapplied writes.

@@ -40,8 +40,9 @@ pub fn floor_reserve(limit: u64) -> u64 {
 #[must_use]
 pub fn may_evict(State { store, metadata, .. }: &State, limit: MemoryLimit, growth: u64) -> bool {
     let reaches = |bytes: u64, end| bytes.saturating_add(growth) >= end;
-    let mut caches = store.limits.iter().filter(|(_, it)| it.policy != EvictionPolicy::None);
-    let has_caches = store.limits.iter().any(|(_, it)| it.policy != EvictionPolicy::None);
+    let caches = store.limits.iter().filter(|(_, it)| it.policy != EvictionPolicy::None);
+    let mut caches = caches.peekable();
+    let has_caches = caches.peek().is_some();
     let at_store_limit = limit.get().is_some_and(|(when_full, data)| {
         (when_full != WhenFull::Refuse || has_caches)
             && (reaches(store.databases.size(Size::Data), data)

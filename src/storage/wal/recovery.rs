@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kvorum_core::{Recovery, ReplayError};
 use kvorum_protocol::{LogIndex, Lsn};
 
+use super::WalConfig;
 use super::error::{Fault, WalError};
 use super::identity::{self, IDENTITY_NAME, Identity};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
@@ -18,12 +19,11 @@ use super::record::{RecordView, repeats};
 use super::repair::{Plan, REPAIR_NAME};
 use super::scan::{FoundRecord, Position};
 use super::sealed::SealedSegments;
-use super::spare::{Spare, prepare};
+use super::spare::{Preparation, Spare, prepare};
 use super::state::LogState;
 use super::tail::{self, Remains};
 use super::writer::{Active, Writer, start_header, start_segment, write_seal};
 use super::zeros::{Pace, write_zeros};
-use super::{ReserveUse, WalConfig};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
 /// Receives the log's records during recovery.
@@ -276,9 +276,8 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
     let identity = config.identity;
     let name = segment_name(1);
     let position = Position::default();
-    let spare =
-        prepare(&*disk, 1, config.segment_bytes(1), None, ReserveUse::default(), Pace::Full)
-            .map_err(|source| io_error(&*disk, "create", &name, source))?;
+    let spare = prepare(&*disk, &mut Preparation::new(1, config.segment_bytes(1)), Pace::Full)
+        .map_err(|source| io_error(&*disk, "create", &name, source))?;
     let header = start_header(&identity, &spare, &position);
     start_segment(&*spare.file, &header)
         .map_err(|source| io_error(&*disk, "write", &name, source))?;

@@ -22,6 +22,7 @@ use std::io;
 use kvorum_core::{EntryId, ReplayError};
 use kvorum_protocol::{LogIndex, Lsn, MemberList, NodeId, Op, Term, batch};
 
+use super::WalConfig;
 use super::error::{Fault, RecordDefect, WalError};
 use super::identity::{IDENTITY_NAME, Identity, with_checksum};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
@@ -31,11 +32,10 @@ use super::reader::{
 };
 use super::record::RecordView;
 use super::scan::{FoundRecord, Next, Position, SegmentScan, intact_records};
-use super::spare::prepare;
+use super::spare::{Preparation, prepare};
 use super::state::LogState;
 use super::writer::{start_header, start_segment};
 use super::zeros::{Pace, write_zeros};
-use super::{ReserveUse, WalConfig};
 use crate::disk::{BLOCK_BYTES, Disk};
 
 /// The name of the file that holds the repair plan.
@@ -377,7 +377,7 @@ impl Plan {
     ) -> io::Result<()> {
         // A long segment would lower the disk limit, so it is as short as that of a new log.
         let bytes = config.segment_bytes(1);
-        let spare = prepare(disk, self.sequence, bytes, None, ReserveUse::default(), Pace::Full)?;
+        let spare = prepare(disk, &mut Preparation::new(self.sequence, bytes), Pace::Full)?;
         start_segment(&*spare.file, &start_header(identity, &spare, &Position::default()))
     }
 

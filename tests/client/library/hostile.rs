@@ -4,6 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum::client::{CallOptions, Cause, Client, Error, ErrorKind, LogIndex};
@@ -244,4 +245,29 @@ mod slow {
             }
         }
     }
+}
+
+#[test]
+fn a_read_that_blocks_the_server_for_seconds_succeeds_at_the_second_attempt() {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&attempts);
+    let server = serving(move |mut stream| {
+        greet(&mut stream, MARK).unwrap();
+        let (mut input, mut chunk) = (Vec::new(), [0; 4096]);
+        while let Ok(bytes @ 1..) = stream.read(&mut chunk) {
+            input.extend_from_slice(&chunk[..bytes]);
+            while let Ok(Some((frame, length))) = decode_request(&input, &Limits::default()) {
+                if let Ok(Request::Read(_)) = frame.request {
+                    count.fetch_add(1, Ordering::Relaxed);
+                    // This is the duration of the command.
+                    std::thread::sleep(Duration::from_secs(2));
+                    respond(&mut stream, frame.head.id, &Response::NotFound);
+                }
+                input.drain(..length);
+            }
+        }
+    });
+    let client = Client::new([server], options()).unwrap();
+    assert_eq!(client.get("key").unwrap(), None);
+    assert!(attempts.load(Ordering::Relaxed) <= 2);
 }

@@ -8,6 +8,7 @@ use super::{assert_filled, column, counts, fill};
 use crate::support::machines::Machines;
 use crate::support::process::Run as _;
 use crate::support::resp::{Resp, ask};
+use crate::support::server::{Server, kvorum};
 
 /// Starts two machines with the voters of two groups, and two as their standby.
 fn start() -> Machines {
@@ -18,6 +19,14 @@ fn start() -> Machines {
     machines.settle();
     fill(&machines);
     machines
+}
+
+#[test]
+fn a_switch_at_a_plain_node_names_the_cause() {
+    let server = Server::start(&[]);
+    let words = ["machine", "switch", "1", "--rebuild", "--yes", "-u", server.address()];
+    let error = String::from_utf8(kvorum().args(words).run().stderr).unwrap();
+    assert!(error.contains("the cluster has no machines yet"), "{error}");
 }
 
 #[test]

@@ -270,6 +270,28 @@ fn a_waiting_batch_gets_a_longer_segment_or_leaves_the_capacity_unchanged() {
 }
 
 #[test]
+fn a_disk_that_fills_while_a_longer_segment_is_made_leaves_the_capacity_unchanged() {
+    let disk = MemoryDisk::new();
+    let mut journal = Journal::default();
+    let mut log = Running::open(&disk, &mut journal).unwrap();
+    log.vote(&mut journal);
+    log.batch(&mut journal, 12 << 10);
+    log.sync(&mut journal).unwrap();
+    let now = Instant::now();
+    log.writer.maintain(now).unwrap();
+    let promised = log.writer.room();
+    log.writer.make_space(now, 200 << 10);
+    disk.set_space(Some(0));
+    log.writer.maintain(now).unwrap();
+    assert_eq!((log.writer.room(), log.writer.next_segment()), (promised, NextSegment::Lacking));
+    log.batch(&mut journal, usize::try_from(promised - footprint(0)).unwrap() - 100);
+    log.sync(&mut journal).unwrap();
+    drop(log);
+    disk.set_space(None);
+    Running::open(&disk, &mut journal).unwrap();
+}
+
+#[test]
 fn an_even_larger_batch_gets_a_segment_of_its_own() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();

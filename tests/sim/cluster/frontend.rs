@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use kvorum_core::state::store::tier::Waiter;
 use kvorum_core::{
-    DryRunOutcome, FollowerRead, Node, Now, Options, ReadContext, ReadScope, Refusal, ReplyTo, Run,
-    WriteOutcome,
+    DryRunOutcome, FollowerRead, Node, Now, Options, ReadContext, ReadPath, ReadScope, Refusal,
+    ReplyTo, Run, WriteOutcome,
 };
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Request, Response};
 
@@ -155,7 +155,8 @@ impl World {
             let (scope, after) = (ReadScope::Of(&read), context.after);
             let is_first = is_alone && !node.has_forwarded_writes(connection);
             is_local = node.uses_grant_for(options.quorum)
-                && node.shortcuts().is_current_for(now, &FollowerRead { scope, after, is_first });
+                && node.shortcuts().path_of(now, &FollowerRead { scope, after, is_first })
+                    == ReadPath::Local;
             let quorum = if is_local { Some(Quorum::Count(1)) } else { options.quorum };
             let context = ReadContext { options: Options { quorum, ..options }, ..context };
             Served::of_read(node.read(now, &context, &read, &mut Vec::new()))

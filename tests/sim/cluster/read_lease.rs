@@ -1,5 +1,5 @@
 //! The read lease, with the faults that threaten it: while a leader holds it, no successor exists.
-//! The same is true while a member has a grant, and that member has every committed entry.
+//! While a member has a grant, no successor exists either, and it has every committed entry.
 
 use std::time::Duration;
 

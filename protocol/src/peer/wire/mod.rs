@@ -9,7 +9,7 @@ use super::frame::{
     self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, kind,
 };
 use super::grant::Grant;
-use super::message::{Append, Lease, Message, SnapshotChunk};
+use super::message::{Append, LeaderTime, Lease, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
 use crate::limits::{LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX};
@@ -70,7 +70,8 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
             put(out, kind::READ_INDEX_REQUEST, false, &[term.0, id]);
         }
         Message::ReadIndexReply { term, id, index, time: Some(time) } => {
-            put(out, kind::READ_INDEX_REPLY, true, &[term.0, id, index.0, time.0]);
+            let fields = [term.0, id, index.0, time.log.0, time.monotonic_ns];
+            put(out, kind::READ_INDEX_REPLY, true, &fields);
         }
         Message::ReadIndexReply { term, id, index, time: None } => {
             put(out, kind::READ_INDEX_REPLY, false, &[term.0, id, index.0]);
@@ -107,7 +108,9 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         }
         Message::Grant(frame) => frame.encode(out),
         Message::Durability(frame) => frame.encode(out),
-        Message::Time { term, time } => put(out, kind::TIME, false, &[term.0, time.0]),
+        Message::Time { term, time } => {
+            put(out, kind::TIME, false, &[term.0, time.log.0, time.monotonic_ns]);
+        }
     }
     &[]
 }
@@ -245,9 +248,9 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             Message::ReadIndexRequest { term: term(own)?, id }
         }
         kind::READ_INDEX_REPLY if flag => {
-            let [leader, id, read, time] = fields(body)?;
-            let (term, time) = (leader_term(leader)?, Some(LogTimeMs(time)));
-            Message::ReadIndexReply { term, id, index: index(read)?, time }
+            let [leader, id, read, log, monotonic_ns] = fields(body)?;
+            let time = Some(LeaderTime { log: LogTimeMs(log), monotonic_ns });
+            Message::ReadIndexReply { term: leader_term(leader)?, id, index: index(read)?, time }
         }
         kind::READ_INDEX_REPLY => {
             let [leader, id, read] = fields(body)?;
@@ -300,8 +303,9 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         kind::GRANT => Message::Grant(Grant::decode(flags, body)?),
         kind::DURABILITY => Message::Durability(Durability::decode(flags, body)?),
         kind::TIME => {
-            let [leader, time] = fields(body)?;
-            Message::Time { term: leader_term(leader)?, time: LogTimeMs(time) }
+            let [leader, log, monotonic_ns] = fields(body)?;
+            let time = LeaderTime { log: LogTimeMs(log), monotonic_ns };
+            Message::Time { term: leader_term(leader)?, time }
         }
         kind::DURABLE => {
             let [own, last] = fields(body)?;

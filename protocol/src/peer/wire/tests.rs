@@ -95,7 +95,12 @@ fn one_of_each() -> Vec<Message> {
         Message::Clock { term, wall_ms: 1_790_000_000_000 },
         Message::TimeoutNow { term },
         Message::ReadIndexRequest { term, id: 77 },
-        Message::ReadIndexReply { term, id: 77, index: LogIndex(12), time: Some(LogTimeMs(7)) },
+        Message::ReadIndexReply {
+            term,
+            id: 77,
+            index: LogIndex(12),
+            time: Some(LeaderTime { log: LogTimeMs(7), monotonic_ns: 8 }),
+        },
         Message::Forward(Forward {
             term,
             origin: u64::MAX,
@@ -129,7 +134,7 @@ fn one_of_each() -> Vec<Message> {
         durability(Level::Replicated, policy),
         durability(Level::Relaxed, Notice::Vote { claim: last }),
         durability(Level::Always, Notice::PreVote { claim: last }),
-        Message::Time { term, time: LogTimeMs(7) },
+        Message::Time { term, time: LeaderTime { log: LogTimeMs(7), monotonic_ns: 8 } },
     ]
 }
 

@@ -341,7 +341,7 @@ impl MemcachedFrontend {
             _ => Request::Write(Command::new(Op::Call(call))),
         };
         let fetched_bytes = self.fetched_bytes(exchange, operation);
-        let is_alone = exchange.length == exchange.input_bytes && self.replies.is_empty();
+        let is_last = exchange.length == exchange.input_bytes;
         let Exchange { client, turn, out, style, echo, .. } = exchange;
         let (kind, keys) = (Kind::of(operation), operation.keys.count());
         let mut pending = Pending { style: *style, kind, keys, echo: None };
@@ -351,7 +351,7 @@ impl MemcachedFrontend {
             is_plain: command.is_plain(),
             is_timed: lifecycle.is_timed,
             is_authorized,
-            is_alone,
+            is_last,
             is_first: self.replies.is_empty(),
             ..RequestOptions::default()
         };

@@ -596,7 +596,7 @@ impl RespFrontend {
             is_authorized: true,
             version,
             dialect,
-            is_alone: out.is_last && self.replies.is_empty(),
+            is_last: out.is_last,
             is_first: self.replies.is_empty(),
             is_plain: command.is_plain(),
             is_costly: command.is_costly(),

@@ -151,8 +151,7 @@ impl RespFrontend {
         let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
-        let is_first = self.replies.is_empty();
-        let is_alone = is_first && out.is_last;
+        let (is_first, is_last) = (self.replies.is_empty(), out.is_last);
         // A local command such as `HELLO` can change the version midway.
         let final_version = version.filter(|_| open.is_none());
         let dialect = self.state.search_dialect();
@@ -180,7 +179,7 @@ impl RespFrontend {
             is_authorized,
             timeout,
             is_timed,
-            is_alone,
+            is_last,
             is_first,
             version: final_version,
             dialect,

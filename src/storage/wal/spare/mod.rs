@@ -16,7 +16,7 @@ use super::layout::segment_name;
 use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
 use prepare::{NoInodes, TooLittleSpace, check_space};
-pub(super) use prepare::{Released, SPARE_TMP_NAME, Spare, prepare};
+pub(super) use prepare::{Preparation, Released, SPARE_TMP_NAME, Spare, prepare};
 use worker::{FinishedJob, Job, Worker, execute};
 
 /// The initial retry delay. It doubles after each failure, because an attempt may write a whole
@@ -88,9 +88,10 @@ impl Spares {
         self.ready.as_ref().filter(|spare| spare.bytes >= bytes)
     }
 
-    /// Whether the disk has space for a spare of `bytes`, counting the segments that it replaces.
-    pub fn has_space_for(&self, bytes: u64) -> bool {
-        let own_bytes = self.released_bytes() + self.ready.as_ref().map_or(0, |spare| spare.bytes);
+    /// Whether the disk has space for a spare of `bytes`, once the released segments and
+    /// `replaced_bytes` are removed.
+    pub fn has_space_for(&self, bytes: u64, replaced_bytes: u64) -> bool {
+        let own_bytes = self.released_bytes() + replaced_bytes;
         check_space(&*self.disk, bytes, own_bytes, self.reserve.kept_bytes).is_ok()
     }
 
@@ -120,21 +121,20 @@ impl Spares {
     }
 
     /// Collects finished jobs and starts due ones. `sequence` and `bytes` describe the next
-    /// segment, and `is_urgent` means that it is needed soon. Returns the deadline for the next
-    /// call.
+    /// segment, and `is_urgent` means that it is needed soon. A spare of `usual_bytes` stays until
+    /// a longer one exists. Returns the deadline for the next call.
     pub fn maintain(
         &mut self,
         now: Instant,
         sequence: u64,
-        bytes: u64,
+        (usual_bytes, bytes): (u64, u64),
         is_urgent: bool,
     ) -> Option<Instant> {
         self.maintained_at = Some(now);
         self.collect();
         // Terms and votes may need the spare, so it stays unless a shorter one has space.
         if self.replaces_oversized
-            && self.ready(bytes + 1).is_some()
-            && self.has_space_for(bytes)
+            && self.ready(bytes + 1).is_some_and(|spare| self.has_space_for(bytes, spare.bytes))
             && let Some(spare) = self.ready.take()
         {
             self.report_replacement(spare.sequence, spare.bytes);
@@ -148,7 +148,14 @@ impl Spares {
             if let Some(retry_at) = retry_at.filter(|retry_at| now < *retry_at) {
                 return Some(retry_at);
             }
-            let job = self.next_job(sequence, bytes)?;
+            let Some(mut job) = self.next_job(sequence, bytes) else {
+                self.failure = None;
+                return None;
+            };
+            if let Job::Prepare(order) = &mut job {
+                // Another file takes the name of any current spare, so that one must not be used.
+                order.promised = self.ready.take().filter(|spare| spare.bytes >= usual_bytes);
+            }
             self.start(job);
             self.collect();
         }
@@ -196,23 +203,23 @@ impl Spares {
     fn preparation(&mut self, sequence: u64, bytes: u64) -> Job {
         let recycle = self.released.pop_front_if(|oldest| oldest.bytes >= bytes);
         let bytes = recycle.map_or(bytes, |released| released.bytes);
-        Job::Prepare { sequence, bytes, recycle, reserve: self.reserve }
+        Job::Prepare(Preparation {
+            recycle,
+            reserve: self.reserve,
+            ..Preparation::new(sequence, bytes)
+        })
     }
 
     fn released_bytes(&self) -> u64 {
         self.released.iter().map(|released| released.bytes).sum()
     }
 
-    fn start(&mut self, job: Job) {
+    fn start(&mut self, mut job: Job) {
         self.job_in_flight = true;
-        if let Job::Prepare { .. } = job {
-            // Another file takes the name of any current spare, so that one must not be used.
-            self.ready = None;
-        }
         if let Some(worker) = &self.worker {
             worker.start(job);
         } else {
-            let outcome = execute(&*self.disk, &job, Pace::Background(&self.demand));
+            let outcome = execute(&*self.disk, &mut job, Pace::Background(&self.demand));
             self.finish((job, outcome));
         }
     }
@@ -239,14 +246,18 @@ impl Spares {
         }
     }
 
-    /// Records a failed job and requeues its released segment.
+    /// Records a failed job, and takes back its segments.
     fn take_back(&mut self, job: Job, error: &io::Error) {
-        let (Job::Prepare { sequence, .. } | Job::Remove(Released { sequence, .. })) = &job;
-        self.fail(*sequence, error);
+        let (sequence, released) = match job {
+            Job::Prepare(order) => {
+                self.ready = order.promised;
+                (order.sequence, order.recycle)
+            }
+            Job::Remove(released) => (released.sequence, Some(released)),
+        };
+        self.fail(sequence, error);
         // Push to the front to preserve the order.
-        if let Job::Prepare { recycle: Some(released), .. } | Job::Remove(released) = job {
-            self.released.push_front(released);
-        }
+        released.into_iter().for_each(|released| self.released.push_front(released));
     }
 
     fn fail(&mut self, sequence: u64, error: &io::Error) {
@@ -295,10 +306,10 @@ impl Spares {
             return Ok(spare);
         }
         // `maintain` has not run since the last take, or it failed, or the spare is too short.
-        let job = self.preparation(sequence, bytes);
-        // As in `start`.
+        let mut job = self.preparation(sequence, bytes);
+        // As in `maintain`.
         self.ready = None;
-        match execute(&*self.disk, &job, Pace::Full) {
+        match execute(&*self.disk, &mut job, Pace::Full) {
             Ok(spare) => {
                 self.failure = None;
                 Ok(spare.expect("a preparation makes a spare"))

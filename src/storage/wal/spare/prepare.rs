@@ -42,17 +42,29 @@ pub struct TooLittleSpace {
 #[error("the file system has no inodes left")]
 pub struct NoInodes;
 
-/// Durably creates the segment `sequence`, with a zeroed header block. A new file treats the
-/// reserve as `reserve` specifies.
-pub fn prepare(
-    disk: &dyn Disk,
-    sequence: u64,
-    bytes: u64,
-    recycle: Option<Released>,
-    reserve: ReserveUse,
-    pace: Pace<'_>,
-) -> io::Result<Spare> {
-    let made = make(disk, sequence, bytes, recycle, reserve, pace);
+/// The order for a segment.
+pub struct Preparation {
+    pub sequence: u64,
+    pub bytes: u64,
+    pub recycle: Option<Released>,
+    /// How a new file treats the reserve.
+    pub reserve: ReserveUse,
+    /// The shorter spare that it replaces, if batches have been admitted against its capacity. It
+    /// stays here for as long as it is usable, so that a failure does not withdraw that capacity.
+    pub promised: Option<Spare>,
+}
+
+impl Preparation {
+    /// Returns the order for a new file.
+    pub fn new(sequence: u64, bytes: u64) -> Preparation {
+        let reserve = ReserveUse::default();
+        Preparation { sequence, bytes, recycle: None, reserve, promised: None }
+    }
+}
+
+/// Durably creates a segment, with a zeroed header block.
+pub fn prepare(disk: &dyn Disk, order: &mut Preparation, pace: Pace<'_>) -> io::Result<Spare> {
+    let made = make(disk, order, pace);
     if made.is_err() {
         // A partial segment would waste scarce space. Recovery also removes it.
         let _ = disk.remove(SPARE_TMP_NAME);
@@ -60,14 +72,8 @@ pub fn prepare(
     made
 }
 
-fn make(
-    disk: &dyn Disk,
-    sequence: u64,
-    bytes: u64,
-    recycle: Option<Released>,
-    reserve: ReserveUse,
-    pace: Pace<'_>,
-) -> io::Result<Spare> {
+fn make(disk: &dyn Disk, order: &mut Preparation, pace: Pace<'_>) -> io::Result<Spare> {
+    let Preparation { sequence, bytes, recycle, reserve, .. } = *order;
     let recycled = match recycle {
         Some(released) => reopen(disk, released)?,
         None => None,
@@ -76,8 +82,10 @@ fn make(
     let (file, filled) = match recycled {
         Some(file) => (file, bytes),
         None => {
-            // Remove a spare of another size, to free space for its replacement.
-            ignore_missing(disk.remove(&segment_name(sequence)))?;
+            if order.promised.is_none() {
+                // Remove a spare of another size, to free space for its replacement.
+                ignore_missing(disk.remove(&segment_name(sequence)))?;
+            }
             let ReserveUse { kept_bytes, may_shrink } = reserve;
             let pending =
                 may_shrink.then(|| make_space(disk, bytes + bytes / 8, kept_bytes)).flatten();
@@ -96,6 +104,7 @@ fn make(
         }
     };
     file.sync()?;
+    order.promised = None;
     disk.rename(SPARE_TMP_NAME, &segment_name(sequence))?;
     disk.sync_dir()?;
     Ok(Spare { sequence, bytes, filled, has_only_zeros, file })

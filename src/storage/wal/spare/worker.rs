@@ -4,10 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-use super::prepare::{Released, Spare, ignore_missing, prepare};
+use super::prepare::{Preparation, Released, Spare, ignore_missing, prepare};
 use crate::disk::Disk;
 use crate::on_demand::{OnDemand, ThreadOptions};
-use crate::wal::ReserveUse;
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
 
@@ -17,7 +16,7 @@ const RUNS_ON: &str = "the segment thread outlives its handle";
 /// A job for the worker.
 pub enum Job {
     /// Make a spare.
-    Prepare { sequence: u64, bytes: u64, recycle: Option<Released>, reserve: ReserveUse },
+    Prepare(Preparation),
     /// Remove a released segment.
     Remove(Released),
 }
@@ -36,8 +35,8 @@ impl Worker {
     pub fn new(disk: Arc<dyn Disk>, demand: Arc<Demand>) -> Worker {
         let (done, outcomes) = channel();
         let theirs = Arc::clone(&demand);
-        let thread = OnDemand::new(ThreadOptions::named("kvorum-segments"), move |job| {
-            let outcome = execute(&*disk, &job, Pace::Background(&theirs));
+        let thread = OnDemand::new(ThreadOptions::named("kvorum-segments"), move |mut job| {
+            let outcome = execute(&*disk, &mut job, Pace::Background(&theirs));
             _ = done.send((job, outcome));
         });
         Worker { demand, thread, outcomes }
@@ -79,11 +78,9 @@ impl Drop for Worker {
 }
 
 /// Does a job on this thread.
-pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<Spare>> {
+pub fn execute(disk: &dyn Disk, job: &mut Job, pace: Pace<'_>) -> io::Result<Option<Spare>> {
     match job {
-        Job::Prepare { sequence, bytes, recycle, reserve } => {
-            prepare(disk, *sequence, *bytes, *recycle, *reserve, pace).map(Some)
-        }
+        Job::Prepare(order) => prepare(disk, order, pace).map(Some),
         Job::Remove(released) => {
             let name = segment_name(released.sequence);
             ignore_missing(match pace {

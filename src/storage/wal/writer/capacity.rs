@@ -99,7 +99,7 @@ impl Writer {
         }
         // Add a margin, because other writes use the same capacity meanwhile.
         let bytes = (needed + self.config.largest_batch()).next_multiple_of(BLOCK_BYTES as u64);
-        match self.spares.has_space_for(bytes) {
+        match self.spares.has_space_for(bytes, 0) {
             true => self.wanted_bytes = bytes,
             false => self.denied_until = Some(now + DENIAL_RETRY),
         }
@@ -151,7 +151,10 @@ impl Writer {
         let bytes = self.usual_bytes().max(self.wanted_bytes);
         let is_urgent =
             self.wanted_bytes > 0 || self.config.needs_next(self.active.bytes, self.active.offset);
-        let at = self.spares.maintain(now, next, bytes, is_urgent);
+        let at = self.spares.maintain(now, next, (self.usual_bytes(), bytes), is_urgent);
+        if self.spares.has_failed() && self.wanted_bytes > 0 {
+            self.denied_until = Some(now + DENIAL_RETRY);
+        }
         if self.spares.has_failed() || self.spares.ready(bytes).is_some() {
             self.wanted_bytes = 0;
         }
