@@ -292,6 +292,8 @@ rules! {
         gives_grants,
         /// The controller moves the voters off a machine that has become a learner.
         demotes_machines,
+        /// The members exchange the use of keys, and `OBJECT IDLETIME` needs no eviction policy.
+        shares_usage,
     }
 }
 

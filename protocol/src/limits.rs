@@ -100,8 +100,10 @@ pub const EVALUATED_SCRIPTS_MAX: u64 = 500;
 /// The longest script that `EVAL` and `SCRIPT LOAD` cache while the memory is full.
 pub const SCRIPT_BYTES_MAX_WHEN_FULL: usize = 16 << 10;
 
-/// Reads that a follower reports to the leader in one message, for LRU and LFU eviction.
-pub const REPORTED_READS_MAX: usize = 8192;
+/// The size of the record of a key's use, and of all records in one message between nodes.
+pub const USAGE_RECORD_BYTES: usize = 10;
+/// See [`USAGE_RECORD_BYTES`].
+pub const USAGE_BYTES_MAX: usize = 8192 * USAGE_RECORD_BYTES;
 
 /// The default of `script-steps-max`: the steps that the scripts of one entry or one read may take.
 /// It amounts to one to four seconds.

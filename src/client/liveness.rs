@@ -41,8 +41,8 @@ pub(crate) struct Liveness {
     large: Vec<(u32, usize, Duration)>,
     /// The timeout of the latest request.
     timeout: Duration,
-    /// No PING times out before this time.
-    busy_until: Instant,
+    /// The id of each pending request that may keep the server busy, and until when.
+    long: Vec<(u32, Instant)>,
 }
 
 impl Liveness {
@@ -54,13 +54,13 @@ impl Liveness {
             last_bytes: 0,
             large: Vec::new(),
             timeout: Duration::ZERO,
-            busy_until: now,
+            long: Vec::new(),
         }
     }
 
-    /// Lets no PING time out before `time`.
-    pub(crate) fn allow_silence_until(&mut self, time: Instant) {
-        self.busy_until = self.busy_until.max(time);
+    /// Lets no PING time out before `time`, unless the request `id` is answered.
+    pub(crate) fn allow_silence_until(&mut self, id: u32, time: Instant) {
+        self.long.push((id, time));
     }
 
     /// Records a request of `bytes`.
@@ -76,6 +76,7 @@ impl Liveness {
     #[inline]
     pub(crate) fn on_reply(&mut self, id: u32) {
         self.large.retain(|(large, ..)| *large != id);
+        self.long.retain(|(long, _)| *long != id);
     }
 
     /// Records bytes written to the socket.
@@ -126,7 +127,9 @@ impl Liveness {
             .fold(time(self.last_bytes), Duration::max);
         match self.pinged_at {
             None => self.alive_at + SILENCE_MAX + extension,
-            Some(at) => (at + SILENCE_MAX + extension).max(self.busy_until),
+            Some(at) => {
+                self.long.iter().map(|it| it.1).fold(at + SILENCE_MAX + extension, Ord::max)
+            }
         }
     }
 }
@@ -173,6 +176,16 @@ mod tests {
         liveness.on_write(16_000_000);
         let silence = liveness.deadline() - liveness.alive_at;
         assert_eq!(silence, SILENCE_MAX + Duration::from_secs(16));
+    }
+
+    #[test]
+    fn an_allowed_silence_ends_with_its_request() {
+        let mut liveness = upload(0, LONG);
+        liveness.allow_silence_until(1, liveness.alive_at + LONG);
+        liveness.on_ping(liveness.alive_at);
+        assert_eq!(liveness.deadline(), liveness.alive_at + LONG);
+        liveness.on_reply(1);
+        assert_eq!(liveness.deadline(), liveness.alive_at + SILENCE_MAX);
     }
 
     #[test]

@@ -75,6 +75,8 @@ pub struct ReplyTo {
     pub forwards: bool,
     /// Whether the core times a read whose reply comes later. The shell times the other reads.
     pub is_timed: bool,
+    /// Whether a read leaves the use of its keys unchanged.
+    pub is_no_touch: bool,
 }
 
 impl ReplyTo {
@@ -84,7 +86,7 @@ impl ReplyTo {
     /// Creates a destination without a latency stamp or forwarding.
     #[must_use]
     pub const fn new(connection: u64, tag: u32) -> ReplyTo {
-        ReplyTo { connection, tag, stamp: 0, forwards: false, is_timed: false }
+        ReplyTo { connection, tag, stamp: 0, forwards: false, is_timed: false, is_no_touch: false }
     }
 }
 

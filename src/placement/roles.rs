@@ -14,10 +14,11 @@ impl Placement {
     /// Returns a machine that is to take voters.
     fn candidate(&self, survey: &Survey, id: u32) -> Result<Machine, String> {
         let machine = self.known(id)?.clone();
-        if machine.is_vacating() || !survey.reachable(self).contains(&id) {
-            return Err(format!(
-                "machine {id} is leaving or unreachable; resume or start it first"
-            ));
+        if machine.is_vacating() {
+            return Err(format!("machine {id} is leaving or lost; resume it first"));
+        }
+        if !survey.reachable(self).contains(&id) {
+            return Err(format!("machine {id} is unreachable; start it first"));
         }
         Ok(machine)
     }

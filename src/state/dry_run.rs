@@ -172,6 +172,10 @@ impl Keyspace for DryRun<'_> {
         Box::new(other)
     }
 
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        self.view.mute_usage(is_muted)
+    }
+
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.view.find(key).map(|found| self.note(key, found))
     }

@@ -157,7 +157,7 @@ pub fn to_theirs(
         | Message::ReadIndexReply { .. }
         | Message::Forward(_)
         | Message::ForwardReport(_)
-        | Message::KeysRead { .. }
+        | Message::Usage { .. }
         | Message::DurableRequest { .. }
         | Message::DurableReply { .. }
         | Message::SnapshotChunk(_)

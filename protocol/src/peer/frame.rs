@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use crate::error::DecodeError;
 use crate::limits::{
-    HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, REPORTED_READS_MAX, SNAPSHOT_CHUNK_BYTES_MAX,
+    HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, USAGE_BYTES_MAX,
 };
 
 /// Bytes before the body.
@@ -50,8 +50,8 @@ pub const APPEND_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 4 * 8;
 /// Bytes of a snapshot chunk frame before its data.
 pub const SNAPSHOT_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 6 * 8;
 
-/// Bytes of a report of reads before its hashes.
-pub const KEYS_READ_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 8;
+/// Bytes of a USAGE frame before its records.
+pub const USAGE_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 2 * 8;
 
 /// The most bytes of a message that carries neither entries nor a snapshot.
 pub const SMALL_FRAME_BYTES_MAX: usize = FRAME_HEAD_BYTES + 4 * 8;
@@ -84,7 +84,7 @@ pub mod kind {
     pub const STATE_HASH_REPLY: u8 = 0x21;
     pub const STATE_DIFFERS: u8 = 0x22;
     pub const CLOCK: u8 = 0x23;
-    pub const KEYS_READ: u8 = 0x26;
+    pub const USAGE: u8 = 0x26;
     pub const FORWARD: u8 = 0x27;
     pub const FORWARD_REPORT: u8 = 0x28;
     pub const PRESENCE: u8 = 0x29;
@@ -127,7 +127,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
         (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
-        (Phase::Open, kind::KEYS_READ) => KEYS_READ_HEAD_BYTES + 4 * REPORTED_READS_MAX,
+        (Phase::Open, kind::USAGE) => USAGE_HEAD_BYTES + USAGE_BYTES_MAX,
         (Phase::Open, kind::PRE_VOTE_REQUEST..=kind::CLOCK | kind::LEASE..=kind::TIME) => {
             SMALL_FRAME_BYTES_MAX
         }
@@ -154,9 +154,9 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
 /// idle connection, the wait can last for days, and the heartbeats of the other lane hide it.
 #[inline]
 pub fn add_head_crc(frame: &mut [u8]) {
-    use kind::{FORWARD, FORWARD_REPORT, KEYS_READ, PRESENCE, SNAPSHOT_CHUNK};
+    use kind::{FORWARD, FORWARD_REPORT, PRESENCE, SNAPSHOT_CHUNK, USAGE};
     if let Some(head) = frame.first_chunk_mut::<FRAME_HEAD_BYTES>()
-        && let SNAPSHOT_CHUNK | KEYS_READ | FORWARD | FORWARD_REPORT | PRESENCE = head[8]
+        && let SNAPSHOT_CHUNK | USAGE | FORWARD | FORWARD_REPORT | PRESENCE = head[8]
     {
         let crc = head_crc(head);
         head[HEAD_CRC].copy_from_slice(&crc);

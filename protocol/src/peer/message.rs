@@ -171,12 +171,14 @@ pub enum Message {
     Forward(Forward),
     /// The leader's progress with forwarded writes.
     ForwardReport(ForwardReport),
-    /// Keys that clients have read at a member, for the leader's LRU or LFU eviction.
-    KeysRead {
-        /// The member's term.
+    /// The use of keys, for eviction. Sent only to a member that accepts cluster version 12.
+    Usage {
+        /// The sender's term.
         term: Term,
-        /// For each read, the low 32 bits of the key's hash, little-endian.
-        hashes: Bytes,
+        /// The purpose of the message.
+        step: UsageStep,
+        /// The records, which only the store decodes.
+        records: Bytes,
     },
     /// A snapshot chunk, for a member that needs entries that the leader has compacted.
     SnapshotChunk(SnapshotChunk),
@@ -201,8 +203,27 @@ pub enum Message {
     Time {
         /// The leader's term.
         term: Term,
-        /// The time.
+        /// The leader's latest reading.
         time: LeaderTime,
+    },
+}
+
+/// The purpose of a [`Message::Usage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsageStep {
+    /// The message has records, and needs no reply.
+    Report,
+    /// The sender requests the records of all keys.
+    Request {
+        /// The first bucket of the table that the sender lacks.
+        first: u16,
+    },
+    /// The message has the last records for a request.
+    Reply {
+        /// From the request.
+        first: u16,
+        /// The bucket after the last one that was sent.
+        end: u16,
     },
 }
 
@@ -309,7 +330,7 @@ impl Message {
             | Message::StateHashReply { term, .. }
             | Message::Forward(Forward { term, .. })
             | Message::ForwardReport(ForwardReport { term, .. })
-            | Message::KeysRead { term, .. }
+            | Message::Usage { term, .. }
             | Message::StateDiffers { term, .. } => term,
         }
     }
@@ -319,7 +340,7 @@ impl Message {
     pub fn lane(&self) -> Lane {
         match self {
             Message::Append(_) | Message::SnapshotChunk(_) | Message::Forward(_) => Lane::Bulk,
-            Message::KeysRead { .. } => Lane::Bulk,
+            Message::Usage { .. } => Lane::Bulk,
             _ => Lane::Control,
         }
     }

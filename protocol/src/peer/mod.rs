@@ -22,7 +22,7 @@ pub use durability::{Durability, Level, Notice};
 pub use forward::{Forward, ForwardReport};
 pub use grant::{Grant, GrantRefusal, GrantStep};
 pub use introduction::Introduction;
-pub use message::{Append, Lane, LeaderTime, Lease, Message, SnapshotChunk};
+pub use message::{Append, Lane, LeaderTime, Lease, Message, SnapshotChunk, UsageStep};
 pub use presence::{NamedClient, NamedClients, PRESENCE_BYTES_MAX, Presence, Row};
 pub use rejection::{Reason, Rejection};
 pub use secret::{SECRET_BYTES_MIN, Secret};

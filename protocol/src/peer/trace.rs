@@ -75,8 +75,8 @@ impl fmt::Display for Trace<'_> {
                 write!(f, "FORWARD_REPORT term={term} leader={from} ")?;
                 write!(f, "processed={processed} last_index={last_index}")
             }
-            Message::KeysRead { term, ref hashes } => {
-                write!(f, "KEYS_READ term={term} from={from} reads={}", hashes.len() / 4)
+            Message::Usage { term, step, ref records } => {
+                write!(f, "USAGE term={term} from={from} bytes={} {step:?}", records.len())
             }
             Message::DurableRequest { term, id } => {
                 write!(f, "DURABLE_REQUEST term={term} from={from} id={id}")

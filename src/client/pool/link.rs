@@ -177,7 +177,7 @@ impl Link {
         // This server has answered a handshake since then. If it falls silent too, it is probably
         // executing the request, and a further attempt would only start that again.
         if call.abandoned_at.is_some_and(|at| at <= state.opened_at) {
-            state.liveness.allow_silence_until(call.deadline);
+            state.liveness.allow_silence_until(id, call.deadline);
         }
         loop {
             if let Some(reply) = state.waiting.take(id) {
@@ -410,12 +410,12 @@ impl State {
         if !self.waiting.is_expecting() {
             self.liveness = Liveness::new(now);
         }
+        let id = self.waiting.add(by);
         if let Request::Write(Command { op: Op::Call(call), .. }) = request
             && call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"ACL"))
         {
-            self.liveness.allow_silence_until(now + HASHING_TIMEOUT);
+            self.liveness.allow_silence_until(id, now + HASHING_TIMEOUT);
         }
-        let id = self.waiting.add(by);
         let before = self.output.len();
         encode_request(&mut self.output, &RequestHead { id, ..head }, request);
         let from = self.queued;

@@ -8,7 +8,7 @@ use super::unsupported::MALLOC_STATS;
 use crate::command_error::{Checked, CommandError};
 use crate::effects::LogKind;
 use crate::effects::{After, ServerEffect};
-use crate::keyspace::{Found, Keyspace};
+use crate::keyspace::{Found, Keyspace, peek};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
@@ -210,7 +210,7 @@ fn usage(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Che
         _ => return Err(CommandError::Syntax),
     }
     let key = args.get(2);
-    let Some(found) = keys.find(key) else {
+    let Some(found) = peek(keys, key) else {
         reply.null();
         return Ok(());
     };

@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 use crate::connection::CommandNumber;
 use crate::data::search::has_index;
 use crate::data::shrinking::shortens_keys;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, peek};
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Growth, Role};
 use crate::spec::{CommandSpec, Handler, StateHandler};
@@ -180,12 +180,12 @@ pub fn frees(op: &Op<'_>, keys: &dyn Keyspace) -> Frees {
             _ if row.about.role == Role::DefinesIndex => if_any(has_index(keys, args.get(1))),
             // Its key may be a prefix.
             _ if row.about.role == Role::UsesKeysByVerb => Frees::Keys,
-            _ => if_any(row.keys(args).any(|(at, _)| own.find(args.get(at)).is_some())),
+            _ => if_any(row.keys(args).any(|(at, _)| peek(&*own, args.get(at)).is_some())),
         }
     };
     match *op {
-        Op::Delete { key } => if_any(keys.find(key).is_some()),
-        Op::DeleteMany(list) => if_any(list.iter().any(|key| keys.find(key).is_some())),
+        Op::Delete { key } => if_any(peek(keys, key).is_some()),
+        Op::DeleteMany(list) => if_any(list.iter().any(|key| peek(keys, key).is_some())),
         Op::Remove(removal) => if_any(removal.iter().next().is_some()),
         Op::Call(call) => of_call(call),
         Op::Transaction(all) => all.calls(true).map(of_call).max().unwrap_or(Frees::Nothing),

@@ -42,6 +42,8 @@ pub struct ConnectionState {
     version: Version,
     reply_mode: ReplyMode,
     read_only: bool,
+    /// Whether the client has sent `CLIENT NO-TOUCH ON`.
+    pub is_no_touch: bool,
     /// The selected database.
     database: u8,
     names: Option<Box<Names>>,
@@ -496,6 +498,7 @@ impl ConnectionState {
             self.reply_mode = ReplyMode::All;
         }
         self.read_only = false;
+        self.is_no_touch = false;
         self.database = 0;
         self.queue = None;
         self.subscriptions = None;

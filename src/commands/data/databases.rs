@@ -342,6 +342,7 @@ fn move_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'
         keys.remove(key);
         keys.select(there);
         value.store(keys, key, deadline, attributes);
+        keys.inherit_usage(key);
         keys.select(here);
         keys.notify(Class::Generic, "move_from", key);
         keys.select(there);

@@ -84,8 +84,8 @@ struct Options {
 }
 
 impl Options {
-    /// `IDLETIME` and `FREQ` are checked but have no effect: each node keeps its own statistics for
-    /// eviction, outside the replicated state.
+    /// `IDLETIME` and `FREQ` are checked but have no effect: the use of a key is not part of the
+    /// replicated state.
     fn parse<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> Checked<Options> {
         let mut options = Options { replaces: false, ttl_unit: Unit::Milliseconds };
         let (mut has_idle_time, mut has_frequency) = (false, false);

@@ -7,7 +7,7 @@ use kvorum_protocol::types::LogTimeMs;
 use super::keys::delete_one;
 use crate::Part;
 use crate::command_error::{Checked, CommandError};
-use crate::keyspace::{Found, Keyspace, KeyspaceMut};
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, peek};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::Growth;
@@ -232,7 +232,7 @@ fn report(
     reply: &mut Reply<'_>,
     number: impl FnOnce(u64, u64) -> u64,
 ) -> Checked {
-    match keys.find(args.get(1)).map(|found| found.deadline) {
+    match peek(keys, args.get(1)).map(|found| found.deadline) {
         None => reply.signed(-2),
         Some(None) => reply.signed(-1),
         Some(Some(deadline)) => reply.unsigned(number(deadline.0, keys.time().0)),

@@ -11,7 +11,7 @@ use super::requests::{key, keys, logged_keys, read, write};
 use crate::admin::consul_database::check_unreserved;
 use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
-use crate::keyspace::{Attributes, DataLimit, Keyspace, KeyspaceMut, OwnedValue};
+use crate::keyspace::{Attributes, DataLimit, Keyspace, KeyspaceMut, OwnedValue, peek};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
@@ -64,8 +64,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
         .needs_values(|_| false)
         .arguments(&[KEY]),
-    row("touch", -2, Handler::Read(exists), READ)
-        .summary("Counts how many of the keys exist.")
+    row("touch", -2, Handler::Read(touch), READ)
+        .summary("Counts a use of the keys, and returns how many of them exist.")
         .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
         .needs_values(|_| false)
         .since("3.2.1")
@@ -124,12 +124,20 @@ fn delete(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>
 }
 
 fn exists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    reply.unsigned(args.from(1).filter(|key| peek(keys, key).is_some()).count() as u64);
+    Ok(())
+}
+
+/// Counts the uses even after `CLIENT NO-TOUCH`.
+fn touch(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    let was_muted = keys.mute_usage(false);
     reply.unsigned(args.from(1).filter(|key| keys.find(key).is_some()).count() as u64);
+    keys.mute_usage(was_muted);
     Ok(())
 }
 
 fn kind(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
-    reply.simple(keys.find(args.get(1)).map_or("none", |found| found.value.type_name()));
+    reply.simple(peek(keys, args.get(1)).map_or("none", |found| found.value.type_name()));
     Ok(())
 }
 
@@ -221,6 +229,7 @@ fn rename_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut) -> Checked {
         let is_free = keys.find(name).is_none();
         keys.remove(key);
         value.store(keys, name, deadline, attributes);
+        keys.inherit_usage(name);
         notify_overwrite(keys, is_free, name);
         keys.notify(Class::Generic, "rename_from", key);
         keys.notify(Class::Generic, "rename_to", name);

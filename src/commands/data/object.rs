@@ -5,7 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::keys::READ;
 use crate::command_error::CommandError;
-use crate::keyspace::{KeyUsage, Keyspace, LazyValue, Value};
+use crate::keyspace::{KeyUsage, Keyspace, LazyValue, Value, peek};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{About, Answered, CommandSpec, Handler, KEY, help, row};
@@ -33,10 +33,10 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row("object|encoding", 3, Handler::Read(encoding), ABOUT_KEY)
         .summary("Returns the encoding that Redis would choose for a value."),
     row("object|freq", 3, Handler::Read(freq), ABOUT_KEY)
-        .summary("Returns this node's use count of a key, if it evicts by LFU.")
+        .summary("Returns the logarithmic count of a key's uses, with an LFU policy.")
         .since("4.0.0"),
     row("object|idletime", 3, Handler::Read(idletime), ABOUT_KEY)
-        .summary("Returns the seconds since a key was used, if this node evicts by LRU."),
+        .summary("Returns the seconds since a key was used, unless the policy is LFU."),
     row("object|refcount", 3, Handler::Read(refcount), ABOUT_KEY)
         .summary("Returns 1: values are not shared."),
     row("object|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), ABOUT_KEY)
@@ -58,7 +58,7 @@ fn about<'a>(
     reply: &mut Reply<'_>,
     report: impl FnOnce(LazyValue<'_>, &mut Reply<'_>) -> Answered<'a>,
 ) -> Answered<'a> {
-    match keys.find(args.get(2)) {
+    match peek(keys, args.get(2)) {
         Some(found) => report(found.value, reply),
         None => {
             reply.null();
@@ -94,16 +94,26 @@ fn freq<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 }
 
 fn idletime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    if let Some(KeyUsage::IdleSeconds(seconds)) = keys.usage(args.get(2)) {
-        reply.unsigned(seconds);
-        return Ok(());
-    }
+    let (usage, rules) = (keys.usage(args.get(2)), Rules::of(reply.cluster_version));
     about(args, keys, reply, |_, reply| {
-        Err(CommandError::Words(if !Rules::of(reply.cluster_version).has_reworded_errors {
-            "ERR idle time is not tracked: no node remembers when a key was read"
-        } else {
-            "ERR idle time is not tracked: it needs --evict lru with --memory-max, and is not \
-             available in a transaction or script that may write"
+        Err(CommandError::Words(match usage {
+            Some(KeyUsage::IdleSeconds(seconds)) => {
+                reply.unsigned(seconds);
+                return Ok(());
+            }
+            Some(KeyUsage::Frequency(_)) => {
+                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
+                 when switching between policies at runtime LRU and LFU data will take some time \
+                 to adjust."
+            }
+            None if rules.shares_usage => {
+                "ERR idle time is not available in a transaction or script that may write"
+            }
+            None if rules.has_reworded_errors => {
+                "ERR idle time is not tracked: it needs --evict lru with --memory-max, and is not \
+                 available in a transaction or script that may write"
+            }
+            None => "ERR idle time is not tracked: no node remembers when a key was read",
         }))
     })
 }

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::resp::Arguments;
 
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, peek};
 
 /// Whether some pair of a name and a value shortens the present value, whose size `size_of`
 /// returns, and no pair adds anything. A sum would let a transaction count one saving many times.
@@ -20,7 +20,7 @@ pub(crate) fn shortens_keys<'a>(
     keys: &dyn Keyspace,
     pairs: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
 ) -> bool {
-    shortens(pairs, |key| Some(keys.find(key)?.value.size()))
+    shortens(pairs, |key| Some(peek(keys, key)?.value.size()))
 }
 
 /// Like [`shortens_keys`], for a command that stores the argument at `VALUE` in its first key.

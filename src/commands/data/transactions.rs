@@ -12,7 +12,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
 use crate::connection::queue::Exec;
 use crate::effects::Action;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, peek};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{About, CommandSpec, Handler, KEY, StateHandler, many, row};
@@ -135,7 +135,7 @@ fn watch<'a>(
 fn versions(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.array(args.len() - 1);
     for key in args.from(1) {
-        reply.unsigned(keys.find(key).map_or(0, |found| watch_stamp(keys, found.version).0));
+        reply.unsigned(peek(keys, key).map_or(0, |found| watch_stamp(keys, found.version).0));
     }
     Ok(())
 }
@@ -160,7 +160,7 @@ pub fn missing_stamp(since: LogIndex) -> LogIndex {
 
 /// Whether a key has the expected version or stamp.
 pub(crate) fn has_version(keys: &dyn Keyspace, key: &[u8], expected: LogIndex) -> bool {
-    match keys.find(key) {
+    match peek(keys, key) {
         Some(found) => expected == found.version || expected == watch_stamp(keys, found.version),
         None if expected.0 & MISSING == 0 => expected == LogIndex(0),
         None => {

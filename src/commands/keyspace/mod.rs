@@ -67,12 +67,20 @@ pub(crate) fn find_string<'k>(
     keys.find(key).map(|found| found.string()).transpose()
 }
 
+/// Looks a key up without counting a use, as Redis does for `TYPE` or `TTL`.
+pub fn peek<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Option<Found<'k>> {
+    let was_muted = keys.mute_usage(true);
+    let found = keys.find(key);
+    keys.mute_usage(was_muted);
+    found
+}
+
 /// The use of a key, as this node estimates it for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUsage {
     /// The key has not been used for at least this many seconds.
     IdleSeconds(u64),
-    /// The number of uses, which decays.
+    /// The logarithmic count of its uses, which decays.
     Frequency(u8),
 }
 
@@ -164,8 +172,13 @@ pub trait Keyspace {
     /// Returns the next random number. In a log entry it is the same on all nodes.
     fn random(&self) -> u64;
 
-    /// Returns the use of a key that exists, if eviction tracks it, without counting a use. The
-    /// result differs between nodes, so it is always `None` in a log entry.
+    /// Sets whether lookups leave the use of their keys unchanged, and returns the former setting.
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        is_muted
+    }
+
+    /// Returns the use of a key that exists, without counting a use. The result differs between
+    /// nodes, so it is always `None` in a log entry.
     fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
         let _ = key;
         None
@@ -351,6 +364,11 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Removes a key; false when it does not exist.
     fn remove(&mut self, key: &[u8]) -> bool;
+
+    /// Gives a key the use of the one that was removed last, whose value it has taken over.
+    fn inherit_usage(&mut self, key: &[u8]) {
+        let _ = key;
+    }
 
     /// Reports a key that a script has created and removed again, which counts for `WATCH`.
     fn note_transient(&mut self, _key: &[u8]) {}

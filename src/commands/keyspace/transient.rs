@@ -100,6 +100,7 @@ impl Keyspace for Transient<'_> {
         fn walk(from: u64, visit: Visit<'_>) -> ControlFlow<()>;
         fn any() -> Option<Cow<'_, [u8]>>;
         fn random() -> u64;
+        fn mute_usage(is_muted: bool) -> bool;
         fn usage(key: &[u8]) -> Option<KeyUsage>;
         fn lease(id: LogIndex) -> Option<Lease<'_>>;
         fn lease_owner(id: LogIndex) -> Option<LeaseOwner<'_>>;

@@ -11,8 +11,8 @@ use super::writer::Writer;
 use super::{Result, array, module, stream, types};
 use crate::keyspace::Value;
 
-/// The most that an element adds to [`Value::size`], besides its name and its value.
-const ELEMENT_OVERHEAD_MAX: usize = 32;
+/// The most that an element adds to the size of a large collection, besides its name and its value.
+const ELEMENT_OVERHEAD_MAX: usize = 16;
 
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
 pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
@@ -63,8 +63,10 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         Kind::Stream => return collection.stream().map_or(Ok(()), |it| stream::write(writer, it)),
     };
     // A collection that is far too large is refused before any of it is copied.
-    let overhead = collection.len() * ELEMENT_OVERHEAD_MAX;
-    writer.reserve(Value::Collection(collection).size().saturating_sub(overhead))?;
+    if let CollectionRef::Large(_) = collection {
+        let overhead = collection.len() * ELEMENT_OVERHEAD_MAX;
+        writer.reserve(Value::Collection(collection).size().saturating_sub(overhead))?;
+    }
     writer.raw(&[type_byte])?;
     if let Some(earliest) = earliest {
         writer.require(Version::REDIS_7_4);

@@ -270,6 +270,7 @@ impl Node {
             self.expiry.deadline(&self.replicated).min(self.compactor.deadline(&self.replicated));
         first
             .min(duties)
+            .min(Evictor::deadline(&self.replicated))
             .min(self.documents.deadline(&self.replicated))
             .min(self.shards.deadline(&self.replicated))
     }

@@ -105,8 +105,8 @@ impl Node {
                 self.replicated.raft.follow(from)?;
                 self.hashes.on_state_differs(index, hash, is_majority)?;
             }
-            Message::KeysRead { hashes, .. } => {
-                self.replicated.state.store.eviction().note_reported_reads(&hashes)
+            Message::Usage { step, records, .. } => {
+                self.evictor.sharing.receive(&mut self.replicated, from, step, &records);
             }
             Message::Forward(forward) => {
                 self.requests.on_forward(&mut self.replicated, now, from, forward)

@@ -165,6 +165,11 @@ impl Raft {
         }
     }
 
+    /// Whether the process is stopping.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.local.is_stopping
+    }
+
     /// Handles a GRANT frame of the current term.
     pub(super) fn on_grant(&mut self, from: NodeId, grant: Grant) {
         match &mut self.leading {

@@ -3,7 +3,15 @@
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::Rules;
 
+use crate::raft::Raft;
 use crate::raft::local::Local;
+
+impl Raft {
+    /// Whether a member accepts the use of keys.
+    pub(crate) fn accepts_usage(&self, member: NodeId) -> bool {
+        self.local.rules_of(member).is_some_and(|it| it.shares_usage)
+    }
+}
 
 impl Local {
     /// Whether a member accepts the leader's log time.

@@ -133,6 +133,8 @@ fn evaluate(
     if needs_entry {
         return None;
     }
+    // A run whose reply is not final is repeated.
+    let _muted = to.is_none_or(|to| to.is_no_touch).then(|| replicated.state.store.usage.mute());
     let began = to.filter(|to| to.is_timed).and_then(|_| replicated.applying.stopwatch.now());
     let outcome = replicated.state.dry_run(command, to.map(|to| to.connection), reply)?;
     if let Some((to, began)) = to.zip(began) {

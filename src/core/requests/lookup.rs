@@ -36,8 +36,12 @@ fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), 
 
 fn count_existing(state: &State, keys: &KeyList<'_>) -> u64 {
     let hashed = keys.iter().map(|key| (key, state.store.table.hash(key)));
-    state.store.table.prefetched(hashed).filter_map(|(key, hash)| state.found(hash, key)).count()
-        as u64
+    state
+        .store
+        .table
+        .prefetched(hashed)
+        .filter_map(|(key, hash)| state.item_hashed(hash, key))
+        .count() as u64
 }
 
 /// Rejects the item of a collection.
@@ -187,6 +191,7 @@ pub fn look_up_into(
 ) -> Answer {
     let applying = &replicated.applying;
     let began = to.is_timed.then(|| applying.stopwatch.now()).flatten();
+    let _muted = to.is_no_touch.then(|| replicated.state.store.usage.mute());
     let answer = answer_into(replicated, read, to.connection, hash, values);
     if let Some(began) = began {
         applying.end_request(&Request::Read(*read), to, began);

@@ -115,6 +115,7 @@ impl Requests {
         {
             return deferred;
         }
+        let _muted = context.to.is_no_touch.then(|| replicated.state.store.usage.mute());
         if let Read::Get(key) = read {
             let found = get(replicated, key, context.hash)?;
             return Ok(ReadOutcome::Ready(value_response(found), found));

@@ -119,6 +119,7 @@ impl<C: Credentials> Waiters<C> {
             is_tracked: false,
             is_read,
             is_timed: request.is_timed,
+            is_no_touch: to.is_no_touch,
             forwards,
             is_confirmed: false,
             is_optimistic,
@@ -135,7 +136,7 @@ impl<C: Credentials> Waiters<C> {
         let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
         let slot = self.queues.add(blocked, to.connection, ticket, deadline, bytes);
         let context = ReadContext {
-            to: reply_to(slot, to.stamp, forwards),
+            to: ReplyTo { is_no_touch: to.is_no_touch, ..reply_to(slot, to.stamp, forwards) },
             after,
             hash: None,
             options: Options { quorum: read_quorum, timeout: options.timeout },

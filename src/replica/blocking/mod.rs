@@ -126,6 +126,7 @@ pub struct Blocked<C = ()> {
     /// The identity of its client.
     pub credentials: C,
     is_read: bool,
+    is_no_touch: bool,
     /// Whether the slow log needs the duration of its entry.
     is_timed: bool,
     /// Whether it waits on any node, and across a change of leader.
@@ -523,7 +524,11 @@ impl<C: Credentials> Waiters<C> {
     fn read(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) -> bool {
         let options = Options { quorum: Some(Quorum::Count(1)), timeout: None };
         let blocked = self.queues.request(slot);
-        let to = ReplyTo { is_timed: blocked.is_timed, ..reply_to(slot, stamp, false) };
+        let to = ReplyTo {
+            is_timed: blocked.is_timed,
+            is_no_touch: blocked.is_no_touch,
+            ..reply_to(slot, stamp, false)
+        };
         let context = ReadContext { to, after: LogIndex(0), hash: None, options };
         let (read, mut scratch) = (Read::Call(blocked.call()), Vec::new());
         let began = blocked.is_timed.then(|| node.begin_read()).flatten();

@@ -416,6 +416,10 @@ impl Keyspace for WriteOverlay<'_> {
         Box::new(OtherDatabase { overlay: self, database, state: self.state.of(db_index) })
     }
 
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        self.state.mute_usage(is_muted)
+    }
+
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.layer().find(key)
     }

@@ -49,6 +49,10 @@ impl Keyspace for OtherDatabase<'_, '_> {
         self.overlay.of(database)
     }
 
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        self.overlay.mute_usage(is_muted)
+    }
+
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.layer().find(key)
     }

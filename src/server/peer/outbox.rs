@@ -188,7 +188,8 @@ mod tests {
     fn a_large_frame_gets_a_head_crc() {
         let mut outbox = Outbox::default();
         let mut socket = Narrow { capacity: usize::MAX, taken: Vec::new() };
-        outbox.push(&Message::KeysRead { term: Term(1), hashes: Bytes::from_static(b"hash") });
+        let (step, records) = (kvorum_protocol::peer::UsageStep::Report, Bytes::new());
+        outbox.push(&Message::Usage { term: Term(1), step, records });
         assert!(outbox.send(&mut socket).unwrap());
         assert_ne!(socket.taken[10..12], [0, 0]);
     }

@@ -278,6 +278,10 @@ impl Peers {
 
     /// Queues a message, or drops it if the member is not connected.
     pub fn send(&mut self, now: &Now, to: NodeId, message: &Message) {
+        // The use of keys may be lost, and must not delay the entries for a slow member.
+        if matches!(message, Message::Usage { .. }) && !self.has_bulk_capacity(to) {
+            return;
+        }
         let Some(route) = self.routes.get_mut(&to) else { return };
         let Some(id) = route.open_link(message.lane()) else { return };
         if self.trace {

@@ -24,7 +24,7 @@ impl Peers {
     }
 
     /// Whether the link to a member is open and has capacity.
-    pub fn can_send_presence(&self, member: NodeId) -> bool {
+    pub fn has_bulk_capacity(&self, member: NodeId) -> bool {
         let [_, link] = self.presence_links(member);
         link.and_then(|id| self.links.get(&id)).is_some_and(|it| it.outbox.len() < UNSENT_BYTES_MAX)
     }

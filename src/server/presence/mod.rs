@@ -352,7 +352,7 @@ impl Presence {
         peers: &mut Peers,
     ) {
         for (&id, member) in &mut self.members {
-            let has_capacity = peers.can_send_presence(id);
+            let has_capacity = peers.has_bulk_capacity(id);
             let frame = member.next_frame(now, interval, has_capacity, &self.own, clients);
             frame.inspect(|frame| peers.send_presence(id, frame));
         }

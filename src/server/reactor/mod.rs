@@ -15,6 +15,7 @@ mod health;
 mod poller;
 mod shutdown;
 mod stored_version;
+mod usage_file;
 mod write_load;
 
 use std::io;
@@ -26,6 +27,7 @@ use kvorum_protocol::peer::Rejection;
 use kvorum_protocol::{LogIndex, Member};
 use kvorum_replica::{Host, LogJob};
 use kvorum_state::store::tier::Tier;
+use kvorum_storage::disk::Disk;
 use kvorum_storage::wal::WalError;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
@@ -75,6 +77,7 @@ pub struct Reactor {
     group: RaftGroup,
     admin: Admin,
     health: HealthMonitor,
+    disk: Arc<dyn Disk>,
     stored_version: StoredVersion,
     write_load: WriteLoad,
     /// Whether the reactor sleeps until the current sync ends; see [`write_load`].
@@ -110,6 +113,8 @@ impl Reactor {
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let health = HealthMonitor::new(EvidenceFiles::load(&group.disk, &mut group.node)?);
+        let disk = Arc::clone(&group.disk);
+        usage_file::load(&*disk, group.node.store());
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         server.sync_times = group.log.times();
         if let Some(tier) = Tier::of(group.replica.node.store())
@@ -130,6 +135,7 @@ impl Reactor {
             group,
             admin,
             health,
+            disk,
             stored_version,
             write_load: WriteLoad::default(),
             sleeps_through_sync: false,

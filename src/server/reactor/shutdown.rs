@@ -4,13 +4,13 @@
 //! 2. Answer every request that has been read. Forwarded writes and held reads need the peers.
 //! 3. Disconnect from the peers, fail the requests that remain, and flush the log.
 //! 4. Let the clients read their last replies.
-//! 5. Archive the rest of the log.
+//! 5. Archive the rest of the log, and store the use of a cache's keys.
 
 use std::time::Duration;
 
 use kvorum_core::Instant;
 
-use super::{Fatal, Reactor};
+use super::{Fatal, Reactor, usage_file};
 use crate::clock;
 use crate::signals::FINISH_MAX;
 
@@ -60,6 +60,7 @@ impl Reactor {
         self.stored_version.note_stop(&self.group.replica.node);
         self.stored_version.finish();
         self.health.evidence.finish();
+        usage_file::store(&*self.disk, self.group.replica.node.store(), start.after(FINISH_MAX));
         Ok(())
     }
 

@@ -49,7 +49,12 @@ impl ClientState {
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
         let stamp = turn.server.latencies.stamp(group);
         let request = BlockRequest {
-            to: ReplyTo { stamp, forwards: self.may_forward(), ..ReplyTo::new(self.id, tag) },
+            to: ReplyTo {
+                stamp,
+                forwards: self.may_forward(),
+                is_no_touch: self.is_no_touch,
+                ..ReplyTo::new(self.id, tag)
+            },
             call,
             session: command.session,
             credentials: self.access.without_quota(),

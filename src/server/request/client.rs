@@ -29,6 +29,8 @@ pub struct ClientState {
     pub served_at: Instant,
     /// The index of its last write, which its reads wait for.
     pub last_write: LogIndex,
+    /// Whether its reads leave the use of their keys unchanged.
+    pub is_no_touch: bool,
     /// The applied index at which its last write without an entry was answered. `WAIT` covers it.
     pub last_unlogged_write: LogIndex,
     /// Whether its only pending request is a write that may be answered without an entry.
@@ -96,6 +98,7 @@ impl ClientState {
             last_write: LogIndex(0),
             last_unlogged_write: LogIndex(0),
             awaits_unlogged_write: false,
+            is_no_touch: false,
             reads_overlap_since: None,
             unapplied_value_bytes: 0,
             waiting_bytes: 0,

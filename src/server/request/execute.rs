@@ -462,7 +462,7 @@ impl ClientState {
     #[inline]
     pub(super) fn reply_to(&self, turn: &TurnContext<'_>, tag: u32, group: Group) -> ReplyTo {
         let (stamp, forwards) = (turn.server.latencies.stamp(group), self.may_forward());
-        ReplyTo { stamp, forwards, ..ReplyTo::new(self.id, tag) }
+        ReplyTo { stamp, forwards, is_no_touch: self.is_no_touch, ..ReplyTo::new(self.id, tag) }
     }
 
     /// Whether its writes may be forwarded. Only the leader has the current secret of the groups.
@@ -728,7 +728,7 @@ impl ClientState {
     ) -> bool {
         let quorum = level.or(self.read_quorum);
         match slot {
-            _ if turn.pauses_reads() => false,
+            _ if turn.pauses_reads() || self.is_no_touch => false,
             Some(slot) => turn.node.admit_read_now(slot, quorum, self.last_write),
             None => self.has_used_data && turn.node.may_read_now(quorum, self.last_write),
         }

@@ -114,11 +114,14 @@ impl<'a> KeyspaceWriter<'a> {
                 self.flush_on_schedule(&key);
                 continue;
             }
+            // No client uses the hash.
+            let was_muted = self.store.usage.set_muted(true);
             self.hold_hash(db_index, &key);
             let (hash, name) = (self.store.table.hash_in(db_index, &key), (db_index, &*key));
             let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
             let exists =
                 self.store.update_collection(hash, self.version, name, Kind::Hash, &mut expire);
+            self.store.usage.set_muted(was_muted);
             self.select(
                 self.metadata.database_at(db_index).expect("collections are clients' keys"),
             );
@@ -233,11 +236,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// Like `item`, for a command that uses the key and may write it next.
     #[inline(always)]
     fn read(&self, key: &[u8]) -> Option<&Item> {
-        let hash = self.hash(key);
-        self.store.item_for_write(hash, self.db_index(), key).inspect(|item| {
-            self.store.note_use(hash, self.db_index());
-            self.store.tier.iter().for_each(|tier| tier.note_read(hash, item));
-        })
+        self.store.read_for_write(self.hash(key), self.db_index(), key)
     }
 
     /// Changes the fields of a key, and returns whether it exists.
@@ -338,6 +337,10 @@ impl Keyspace for KeyspaceWriter<'_> {
         let mut view = self.view();
         view.database = database;
         Box::new(view)
+    }
+
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        self.store.usage.set_muted(is_muted)
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
@@ -499,7 +502,6 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
         let (hash, mut exists) = (self.hash(key), false);
-        self.store.note_use(hash, self.db_index());
         self.write(key, |store, version, db_index| {
             exists = store.update_collection(hash, version, (db_index, key), kind, change);
         });
@@ -508,7 +510,6 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn splice(&mut self, key: &[u8], splice: &Splice) {
         let hash = self.hash(key);
-        self.store.note_use(hash, self.db_index());
         self.write(key, |store, version, db_index| {
             crate::store::splice(store, hash, version, (db_index, key), splice);
         });
@@ -559,6 +560,10 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
             self.note(self.database, What::Deleted(key));
         }
         existed
+    }
+
+    fn inherit_usage(&mut self, key: &[u8]) {
+        self.store.inherit_usage(self.db_index(), key);
     }
 
     fn note_transient(&mut self, key: &[u8]) {

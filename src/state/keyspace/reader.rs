@@ -113,6 +113,10 @@ impl Keyspace for KeyspaceReader<'_> {
         Box::new(KeyspaceReader { database, ..*self })
     }
 
+    fn mute_usage(&self, is_muted: bool) -> bool {
+        self.store.usage.set_muted(is_muted)
+    }
+
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.read(key).map(found)
     }
@@ -172,7 +176,7 @@ impl Keyspace for KeyspaceReader<'_> {
     fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
         // The views of a log entry have no random number generator.
         self.random?;
-        self.store.eviction().usage_of(self.store.item(self.db_index(), key)?)
+        Some(self.store.usage.of(self.store.item(self.db_index(), key)?))
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {

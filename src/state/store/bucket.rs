@@ -111,6 +111,16 @@ impl Bucket {
         self.groups.len() * GROUP_CELLS
     }
 
+    /// Returns the number of groups, which is zero or a power of two.
+    pub(super) fn groups(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Returns the items of a group, if it exists.
+    pub(super) fn group(&self, number: usize) -> impl Iterator<Item = &Item> {
+        self.groups.get(number).into_iter().flat_map(|group| group.items.iter().flatten())
+    }
+
     /// The item in a cell.
     #[inline]
     pub(super) fn at(&self, cell: usize) -> Option<&Item> {

@@ -159,6 +159,12 @@ impl Deadlines {
         self.entries.extend(others.entries);
     }
 
+    /// Returns the number of deadlines.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -229,9 +235,11 @@ impl<'a> Expiry<'a> {
         due.filter_map(move |(deadline, hash)| self.item_with(deadline, hash))
     }
 
-    /// The items of all keys with a deadline, the earliest first.
-    pub fn ending(self) -> impl Iterator<Item = &'a Item> {
-        self.due_items(LogTimeMs(u64::MAX))
+    /// Returns one in `stride` items with a deadline, after the first `skipped`.
+    pub fn sample(self, skipped: usize, stride: usize) -> impl Iterator<Item = &'a Item> {
+        let entries = self.store.deadlines.due(LogTimeMs(u64::MAX)).skip(skipped).step_by(stride);
+        let entries = self.store.table.prefetched(entries);
+        entries.filter_map(move |(deadline, hash)| self.item_with(deadline, hash))
     }
 
     fn item_with(self, deadline: LogTimeMs, hash: KeyHash) -> Option<&'a Item> {

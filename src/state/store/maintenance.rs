@@ -179,10 +179,10 @@ impl Store {
             }
             work += len / ITEM_BYTES;
             self.item_bytes -= item.bytes();
-            *item = match item.large().is_some() || len > TRIMMED_BYTES_MAX {
+            item.assign(match item.large().is_some() || len > TRIMMED_BYTES_MAX {
                 true => item.with_fields(item.version(), &item.fields()),
                 false => Item::new(item.version(), &item.fields(), item.key(), item.value()),
-            };
+            });
             if let Some(buffer) =
                 item.buffer_mut().filter(|it| len > TRIMMED_BYTES_MAX && !it.is_shared())
             {

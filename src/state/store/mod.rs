@@ -28,6 +28,7 @@ pub(crate) use databases::Fullness;
 pub use databases::{Databases, Size};
 pub use deadlines::{Clock, Deadlines, Expiry};
 pub use encoded::EncodedItem;
+pub use eviction::Eviction;
 pub use field_expiry::FieldExpiry;
 pub use fields::{Fields, Form};
 pub use garbage::Discarded;
@@ -43,7 +44,7 @@ pub use scan::DatabaseView;
 pub use slots::{SlotState, Slots, slot_of};
 pub use table::{BUCKETS, Table};
 pub use tombstones::Tombstones;
-pub use usage::{Eviction, Measure, Usage};
+pub use usage::{Measures, Rank, Usage, UsageRecords};
 pub use walk::{Body, ColdItems, WalkSlice};
 pub(crate) use writes::{draft_splice, splice};
 
@@ -65,6 +66,7 @@ mod census;
 mod databases;
 mod deadlines;
 mod encoded;
+mod eviction;
 pub mod extension;
 mod field_expiry;
 mod fields;
@@ -135,7 +137,7 @@ pub struct Store {
     walk: Option<Walk>,
     /// See [`Store::take_lapse`].
     has_lapsed: bool,
-    /// How keys are used, if eviction needs that.
+    /// Tracks the use of keys.
     pub usage: Usage,
     /// Moves values between the memory and the disk, if the node has `--resident-max`.
     pub(crate) tier: Option<Box<tier::TierState>>,
@@ -385,7 +387,7 @@ impl Store {
 
     /// Like [`item_hashed`](Store::item_hashed), and saves the lookup of a following write.
     #[inline(always)]
-    pub(crate) fn item_for_write(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
+    fn item_for_write(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
         self.existing(self.table.find_for_write(hash, database, key), database, key)
     }
 
@@ -459,7 +461,7 @@ impl Store {
             self.before_change(hash, database, key);
             self.search.iter_mut().for_each(|indexes| indexes.note_removal(database, key));
         }
-        self.take_out(hash, database, key)
+        self.take_out(hash, database, key).inspect(|item| self.usage.removed = item.mark())
     }
 
     /// Like `take`, for callers that have already called [`before_change`](Store::before_change).
@@ -506,6 +508,19 @@ impl Store {
     /// Adds the item of a key that is not in the table.
     #[inline]
     fn insert(&mut self, hash: KeyHash, item: Item) {
+        self.insert_over(hash, item, None);
+    }
+
+    /// Like `insert`, for an item that continues the use of one that was just taken out.
+    #[inline]
+    fn insert_over(&mut self, hash: KeyHash, item: Item, former: Option<&Item>) {
+        match former {
+            Some(former) => {
+                item.set_mark(former.mark());
+                self.usage.note_write(hash, item.database(), &item, self.clock.applied);
+            }
+            None => self.usage.note_new(hash, &item),
+        }
         self.item_bytes += item.bytes();
         self.tier.iter_mut().for_each(|tier| tier.count(1, &item));
         self.databases[item.database()].add(&item);

@@ -349,7 +349,7 @@ mod tests {
                 store.do_maintenance();
                 store.trim_key_indexes(0);
             }
-            store.eviction().in_key_order(0, b"", 1).is_some()
+            store.eviction().in_key_order(0, 0, 1).is_some()
         };
         assert!(store.order(0));
         store.trim_key_indexes(0);

@@ -215,14 +215,25 @@ impl Table {
         self.buckets[first..].iter().chain(&self.buckets[..first])
     }
 
-    /// Returns all items in table order, starting at the position that `random` selects.
+    /// Returns all items, group by group, in the order that `random` selects.
+    ///
+    /// Neighbors in the table would be no fair sample: an earlier eviction may have removed their
+    /// least used keys already. Every second bucket tends to come later, because with equal chances
+    /// fewer keys outlast a loop that exceeds the cache. Redis's samples are about as uneven.
     pub fn sample(&self, random: u64) -> impl Iterator<Item = &Item> {
-        let buckets = self.buckets_from(random).filter(|bucket| !bucket.is_empty());
-        buckets.flat_map(move |bucket| {
-            let start = usize::try_from(random >> 16).unwrap_or(0) % bucket.cells();
-            let cells = (start..bucket.cells()).chain(0..start);
-            cells.filter_map(|cell| bucket.at(cell))
-        })
+        let places = BUCKETS * self.buckets.iter().map(Bucket::groups).max().unwrap_or(0);
+        // The number of places is a power of two, so an odd stride reaches each of them.
+        let (first, stride) = ((random & 0xffff_ffff) as usize, (random >> 32) as usize | 1);
+        let round = move |is_second: bool| {
+            (0..places).filter_map(move |step| {
+                let place = first.wrapping_add(step.wrapping_mul(stride)) & (places - 1);
+                // Four of seven groups of those buckets wait for the second round.
+                let is_deferred = place % 2 == 1 && step / 2 % 7 % 2 == 0;
+                (is_deferred == is_second).then_some(place)
+            })
+        };
+        let places = round(false).chain(round(true));
+        places.flat_map(|place| self.buckets[place % BUCKETS].group(place / BUCKETS))
     }
 
     /// Returns the secret of the hashes that it computes now.

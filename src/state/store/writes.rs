@@ -134,7 +134,6 @@ impl Store {
         source @ (value, buffer): Source<'_>,
         attributes: PackedAttributes,
     ) {
-        self.note_use(hash, database);
         if self.watches_changes() {
             self.before_change(hash, database, key);
         }
@@ -156,9 +155,11 @@ impl Store {
                     if other.is_some() { self.take_out(hash, database, key) } else { None };
                 let fields = self.fields(version, database, before.as_ref(), deadline);
                 let fields = Fields { attributes, ..fields };
-                return self.insert(hash, string_item(version, &fields, key, source));
+                let item = string_item(version, &fields, key, source);
+                return self.insert_over(hash, item, before.as_ref());
             }
         };
+        self.usage.note_write(hash, database, item, self.clock.applied);
         let former_deadline = deadline.and(item.deadline());
         let mut former =
             Fields { deadline: former_deadline, database, ..Fields::plain(item.created()) };
@@ -178,7 +179,7 @@ impl Store {
             self.item_bytes -= item.bytes();
             self.tier.iter_mut().for_each(|tier| tier.count(-1, item));
             match buffer {
-                Some(_) => *item = string_item(version, &fields, key, source),
+                Some(_) => item.assign(string_item(version, &fields, key, source)),
                 None => item.set_value(value),
             }
             item.set_fields(version, &fields);
@@ -215,6 +216,7 @@ impl Store {
             self.take_out(hash, database, key);
             return None;
         }
+        self.usage.note_write(hash, database, item, self.clock.applied);
         let print = digest::key(key);
         let before = Footprint::of(item, print);
         let created = if self.keeps_creation { former.created } else { version };
@@ -296,7 +298,6 @@ impl Store {
         patches: &[(usize, &[u8])],
         retime: &dyn Fn(Option<LogTimeMs>) -> Option<LogTimeMs>,
     ) -> bool {
-        self.note_use(hash, database);
         let apply = |item: &mut Item| patches.iter().for_each(|(at, bytes)| item.patch(*at, bytes));
         let has_grown = self.modify(hash, version, (database, key), |item, fields, _| {
             assert!(item.form().is_patchable(), "the caller checks the type of the key");
@@ -354,14 +355,14 @@ impl Store {
         collection: CollectionRef<'_>,
     ) -> bool {
         assert!(!collection.is_empty(), "a collection disappears with its last element");
-        self.note_use(hash, database);
         // With `take`, the search indexes would count the write as a deletion, and not as lag.
         if self.watches_changes() {
             self.before_change(hash, database, key);
         }
         let before = self.take_out(hash, database, key);
         let fields = self.fields(version, database, before.as_ref(), deadline);
-        self.insert(hash, Item::of_collection(version, &fields, key, collection));
+        let item = Item::of_collection(version, &fields, key, collection);
+        self.insert_over(hash, item, before.as_ref());
         before.is_some_and(|before| before.is_string())
     }
 
@@ -389,7 +390,7 @@ impl Store {
             let stored = scratch.change_packed(kind, change, |collection| match collection {
                 CollectionRef::Packed(_, bytes) => item.set_value(bytes),
                 CollectionRef::Large(_) => {
-                    *item = Item::of_collection(version, fields, key, collection);
+                    item.assign(Item::of_collection(version, fields, key, collection));
                     fields.form = item.form();
                 }
             });
@@ -421,7 +422,7 @@ pub(crate) fn splice(
         fields.lease = item.lease();
         document::splice(item, splice, &assembled);
         if item.value_len() < OUTLINED_BYTES_MIN {
-            *item = Item::new(item.version(), &item.fields(), item.key(), item.value());
+            item.assign(Item::new(item.version(), &item.fields(), item.key(), item.value()));
         }
     });
 }

@@ -7,6 +7,7 @@ mod file_systems;
 mod floor;
 mod operations;
 mod seeded;
+mod usage;
 
 use crate::support::resp::Resp;
 

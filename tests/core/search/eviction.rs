@@ -193,6 +193,8 @@ fn a_write_to_a_full_cache_does_not_wait_for_a_whole_backlog() {
         cache.write(0, CREATE);
         cache.settle();
         cache.fill(database, LIMIT / 16 * 15);
+        // LRU counts whole seconds.
+        cache.settle();
         cache.store_documents(0..220);
         cache.start_search();
         cache.write_until_indexed(database);

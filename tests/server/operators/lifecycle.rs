@@ -114,9 +114,6 @@ fn a_setting_that_would_promise_a_missing_effect_is_refused() {
         ("CONFIG SET maxmemory-clients 1gb", false),
         ("CONFIG SET maxmemory-clients 0", true),
         ("CONFIG SET notify-keyspace-events Em", false),
-        ("CLIENT NO-TOUCH ON", false),
-        ("CONFIG SET maxmemory-policy noeviction", true),
-        ("CLIENT NO-TOUCH ON", true),
     ] {
         assert_eq!(ask(client, line) == "+OK ", is_accepted, "{line}");
     }

@@ -110,7 +110,7 @@ pub fn words(message: &Message) -> String {
             format!("FORWARD term={term} first={first} writes={count}")
         }
         Message::ForwardReport(report) => format!("{report:?}"),
-        Message::KeysRead { term, hashes } => format!("KEYS_READ term={term} {}", hashes.len() / 4),
+        Message::Usage { term, step, .. } => format!("USAGE term={term} {step:?}"),
         Message::DurableRequest { term, id } => format!("DURABLE_REQUEST term={term} id={id}"),
         Message::DurableReply { term, id, last, last_term } => {
             format!("DURABLE_REPLY term={term} id={id} last={last}@{last_term}")

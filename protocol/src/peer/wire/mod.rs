@@ -6,10 +6,10 @@ use bytes::Bytes;
 use super::durability::Durability;
 use super::forward::{Forward, ForwardReport};
 use super::frame::{
-    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, kind,
+    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, USAGE_HEAD_BYTES, kind,
 };
 use super::grant::Grant;
-use super::message::{Append, LeaderTime, Lease, Message, SnapshotChunk};
+use super::message::{Append, LeaderTime, Lease, Message, SnapshotChunk, UsageStep};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
 use crate::error::DecodeError;
 use crate::limits::{LOG_INDEX_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TERM_MAX};
@@ -78,10 +78,16 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         }
         Message::Forward(ref forward) => forward.encode(out),
         Message::ForwardReport(ref report) => report.encode(out),
-        Message::KeysRead { term, ref hashes } => {
-            let start = frame::begin(out, kind::KEYS_READ, 0);
+        Message::Usage { term, step, ref records } => {
+            let step = match step {
+                UsageStep::Report => [0; 4],
+                UsageStep::Request { first } => [1, first, 0, 0],
+                UsageStep::Reply { first, end } => [2, first, end, 0],
+            };
+            let start = frame::begin(out, kind::USAGE, FLAG);
             out.extend_from_slice(&term.0.to_le_bytes());
-            out.extend_from_slice(hashes);
+            out.extend_from_slice(step.map(u16::to_le_bytes).as_flattened());
+            out.extend_from_slice(records);
             frame::finish(out, start, 0);
         }
         Message::DurableRequest { term, id } => {
@@ -173,6 +179,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             | kind::READ_INDEX_REPLY
             | kind::STATE_DIFFERS
             | kind::LEASE
+            | kind::USAGE
     );
     if !matches!(kind, kind::DURABILITY | kind::GRANT) && flags > u8::from(has_flag) {
         return Err(DecodeError::Invalid("frame flags"));
@@ -263,10 +270,21 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::FORWARD => Message::Forward(Forward::decode(bytes)?),
         kind::FORWARD_REPORT => Message::ForwardReport(ForwardReport::decode(bytes)?),
-        kind::KEYS_READ => {
-            let head = bytes.get(FRAME_HEAD_BYTES..KEYS_READ_HEAD_BYTES);
-            let [own] = fields(head.ok_or(DecodeError::Truncated)?)?;
-            Message::KeysRead { term: term(own)?, hashes: bytes.slice(KEYS_READ_HEAD_BYTES..) }
+        kind::USAGE if flag => {
+            let [own, step] = fields(body.get(..16).ok_or(DecodeError::Truncated)?)?;
+            let part = |at: u32| u16::try_from(step >> (16 * at) & 0xffff).expect("16 bits");
+            let step = match [0, 1, 2, 3].map(part) {
+                [0, 0, 0, 0] => UsageStep::Report,
+                [1, first, 0, 0] => UsageStep::Request { first },
+                [2, first, end, 0] => UsageStep::Reply { first, end },
+                _ => return Err(DecodeError::Invalid("step of a USAGE frame")),
+            };
+            Message::Usage { term: term(own)?, step, records: bytes.slice(USAGE_HEAD_BYTES..) }
+        }
+        // The reports of release 0.1.5 have too few bits of a hash to find its key.
+        kind::USAGE => {
+            let [own] = fields(body.get(..8).ok_or(DecodeError::Truncated)?)?;
+            Message::Usage { term: term(own)?, step: UsageStep::Report, records: Bytes::new() }
         }
         kind::DURABLE_REQUEST => {
             let [own, id] = fields(body)?;

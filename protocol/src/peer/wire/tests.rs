@@ -116,7 +116,11 @@ fn one_of_each() -> Vec<Message> {
             refusal: 1,
             durable: vec![(crate::NodeId(1), last), (crate::NodeId(3), LogIndex(0))],
         }),
-        Message::KeysRead { term, hashes: Bytes::from_static(&[7; 8]) },
+        Message::Usage {
+            term,
+            step: UsageStep::Reply { first: 1, end: 3 },
+            records: Bytes::from_static(&[7; 10]),
+        },
         Message::DurableRequest { term, id: 78 },
         Message::DurableReply { term, id: 78, last, last_term },
         Message::SnapshotChunk(chunk()),
@@ -157,7 +161,7 @@ fn every_message_round_trips_and_prints_as_a_line() {
         "READ_INDEX_REPLY term=5 leader=2 id=77 index=12",
         "FORWARD term=5 from=2 first=7 writes=2",
         "FORWARD_REPORT term=5 leader=2 processed=7 last_index=12",
-        "KEYS_READ term=5 from=2 reads=2",
+        "USAGE term=5 from=2 bytes=10 Reply { first: 1, end: 3 }",
         "DURABLE_REQUEST term=5 from=2 id=78",
         "DURABLE_REPLY term=5 from=2 id=78 last=12/4",
         "SNAPSHOT_CHUNK term=5 leader=2 index=12/4 file=0000f11e offset=4294967296 bytes=4 \
@@ -202,8 +206,10 @@ fn the_bytes_are_those_of_the_specification() {
     );
     let vote = Message::VoteReply { term: Term(6), granted: true };
     assert_eq!(hex(&encoded(&vote)), "07d0caa214000000130100000600000000000000");
-    let reads = Message::KeysRead { term: Term(5), hashes: Bytes::from_static(&[7; 4]) };
-    assert_eq!(hex(&checked(&reads)), "cbae78e718000000260071a2050000000000000007070707");
+    let usage = Message::Usage { term: Term(5), step: UsageStep::Report, records: Bytes::new() };
+    assert_eq!(hex(&checked(&usage)), "6c87c5541c0000002601f1d005000000000000000000000000000000");
+    let of_0_1_5 = b"\xcb\xae\x78\xe7\x18\0\0\0\x26\0\x71\xa2\x05\0\0\0\0\0\0\0\x07\x07\x07\x07";
+    assert_eq!(decode(&Bytes::from_static(of_0_1_5)), Ok(Frame::Message(usage)));
     let mut durable = Vec::new();
     encode_durable(Term(7), LogIndex(12), &mut durable);
     assert_eq!(hex(&durable), "cdaa0bd71c0000002000000007000000000000000c00000000000000");

@@ -57,7 +57,7 @@ pub(crate) const NO_EVICT: CommandSpec = row("client|no-evict", 3, Handler::Answ
 
 pub(crate) const NO_TOUCH: CommandSpec =
     row("client|no-touch", 3, Handler::Report(no_touch, switch), CLIENT)
-        .summary("Fails with LRU or LFU eviction, which counts every read.")
+        .summary("Chooses whether the connection's reads count as uses of their keys.")
         .since("7.2.0")
         .arguments(SWITCH);
 
@@ -124,15 +124,9 @@ fn unblock(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
 }
 
 fn no_touch(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
-    let counts_reads = |policy: &str| policy.ends_with("lru") || policy.ends_with("lfu");
-    let own = context.facts.database_limits.iter().map(|(_, limit)| limit.policy.word());
-    if is(args.get(2), "ON") && own.chain([context.facts.server.memory_policy]).any(counts_reads) {
-        return Err(CommandError::Words(
-            "ERR CLIENT NO-TOUCH is not supported with LRU or LFU eviction, which counts every \
-             read; use `kvorum export` to read keys without using them",
-        ));
-    }
-    switch(args, &mut context.reply)
+    switch(args, &mut context.reply)?;
+    context.session.is_no_touch = is(args.get(2), "ON");
+    Ok(())
 }
 
 fn switch(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {

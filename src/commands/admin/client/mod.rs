@@ -187,6 +187,7 @@ fn flags_of(client: &ClientFacts<'_>, session: &ConnectionState) -> String {
         ('t', mode.is_some()),
         ('B', mode == Some(TrackingMode::Broadcast)),
         ('r', session.is_read_only()),
+        ('T', session.is_no_touch),
     ];
     let mut flags: String = flags.iter().filter(|(_, is)| *is).map(|(flag, _)| *flag).collect();
     if flags.is_empty() {

@@ -1,25 +1,29 @@
 //! Eviction at the leader (`--evict` and `--database-limits`).
 //!
 //! The leader chooses keys and names them in a log entry, so all nodes remove the same ones. A key
-//! that was written after it was chosen stays. Followers report their reads to the leader, so that
-//! LRU and LFU see the reads of all nodes.
+//! that was written after it was chosen stays. The members [share](sharing) the use of the
+//! keys, so that LRU and LFU see the reads of all nodes.
 
 mod limits;
+mod sharing;
 mod victims;
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use kvorum_commands::Record;
 use kvorum_protocol::command::{Reason, Removal};
-use kvorum_protocol::limits::REPORTED_READS_MAX;
-use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Op};
-use kvorum_state::store::Measure;
+use kvorum_state::store::Measures;
 
 use crate::config::Evict;
 use crate::replicated::ReplicatedState;
 use crate::replicated::limits::{Gauge, full_log};
 use crate::time::Instant;
+
+/// An idle node with more keys than this wakes at that interval. Renewing them takes a millisecond.
+const RENEWED_AT_ONCE_MAX: usize = 1 << 17;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of eviction on this node.
 #[derive(Debug, Default)]
@@ -28,13 +32,9 @@ pub struct Evictor {
     last_entry: LogIndex,
     /// The applied index at the last search for keys.
     searched_at: LogIndex,
-    /// When a follower next reports its reads, however few they are.
-    report_at: Instant,
-    /// The memory for which key usage is tracked without `--memory-max`.
-    tracked_bytes: u64,
     /// Whether the search for victims in this tick had to wait for a key index.
     awaits_key_index: bool,
-    cursors: victims::Cursors,
+    pub(crate) sharing: sharing::Sharing,
 }
 
 impl Evictor {
@@ -73,6 +73,15 @@ impl Evictor {
         has_work && self.searched_at != replicated.raft.log().applied()
     }
 
+    /// Returns when an idle node must next renew marks, so that no turn renews all of them.
+    #[inline]
+    pub(crate) fn deadline(replicated: &ReplicatedState) -> Instant {
+        match replicated.state.store.len() > RENEWED_AT_ONCE_MAX {
+            true => replicated.raft.now().after(RENEWAL_INTERVAL),
+            false => Instant::NEVER,
+        }
+    }
+
     /// Whether this node is the leader, and an eviction or the maintenance is about to free memory.
     pub(crate) fn is_running(&self, replicated: &ReplicatedState) -> bool {
         replicated.raft.is_leader()
@@ -81,7 +90,7 @@ impl Evictor {
                 || replicated.state.store.eviction().is_reclaiming())
     }
 
-    /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
+    /// Does the work of one tick: a leader evicts keys, and every member reports its reads.
     pub(crate) fn evict(&mut self, replicated: &mut ReplicatedState) {
         self.track_usage(replicated);
         self.awaits_key_index = false;
@@ -123,7 +132,7 @@ impl Evictor {
         let policy = replicated.gauges().database(number).limit.policy;
         let ReplicatedState { state, raft, .. } = replicated;
         let own = 1 << state.metadata.db_index(number);
-        let Some(all) = self.cursors.candidates(&state.store, own, policy, || raft.random()) else {
+        let Some(all) = victims::candidates(&state.store, own, policy, || raft.random()) else {
             return;
         };
         // Pending writes do not count, because some store nothing, such as messages.
@@ -145,7 +154,7 @@ impl Evictor {
         }
         self.searched_at = replicated.raft.log().applied();
         let mut list = Vec::new();
-        let Some(removal) = self.choose_victims(replicated, gauge, &mut list) else {
+        let Some(removal) = Self::choose_victims(replicated, gauge, &mut list) else {
             self.awaits_key_index = true;
             return;
         };
@@ -159,7 +168,6 @@ impl Evictor {
     /// Encodes the victims for a shared limit. The databases with a policy of their own go first,
     /// and the largest of them. Returns `None` if the search must be repeated.
     fn choose_victims<'a>(
-        &mut self,
         replicated: &mut ReplicatedState,
         gauge: Gauge,
         list: &'a mut Vec<u8>,
@@ -175,9 +183,8 @@ impl Evictor {
             caches.iter().map(|(number, it)| (1 << state.metadata.db_index(*number), it.policy));
         let others = (replicated.gauges().unlisted_databases(), replicated.config.evict);
         for (databases, policy) in caches.chain([others]).filter(|it| it.1 != Evict::None) {
-            chosen = take(
-                self.cursors.candidates(store, databases, policy, || replicated.raft.random())?,
-            );
+            chosen =
+                take(victims::candidates(store, databases, policy, || replicated.raft.random())?);
             if !chosen.is_empty() {
                 break;
             }
@@ -185,52 +192,31 @@ impl Evictor {
         Some(Removal::encode(Reason::Evicted, chosen.into_iter(), list))
     }
 
-    /// Keeps the store's usage tracking in line with the settings, also after a snapshot has
-    /// replaced the store, and sends the collected reads to the leader.
+    /// Keeps the store's usage tracking in line with the time and the settings, also after a
+    /// snapshot has replaced the store, and shares the use of the keys.
     fn track_usage(&mut self, replicated: &mut ReplicatedState) {
-        let others = replicated.gauges().unlisted_databases();
-        let (state, mut databases) = (&mut replicated.state, [0; Measure::ALL.len()]);
-        state.store.usage.volatile = if replicated.config.evict.is_volatile() { others } else { 0 };
-        for (number, limit) in state.store.limits.iter() {
-            let bit = 1 << state.metadata.db_index(number);
-            state.store.usage.volatile |= if limit.policy.is_volatile() { bit } else { 0 };
-            Measure::of(limit.policy).into_iter().for_each(|it| databases[it as usize] |= bit);
-        }
-        Measure::of(replicated.config.evict)
-            .into_iter()
-            .for_each(|it| databases[it as usize] |= others);
-        if databases == [0, 0] {
-            return state.store.usage.stop();
-        }
-        let leader = replicated.raft.leader().filter(|leader| *leader != replicated.config.id);
-        match replicated.config.memory_share().or_else(|| self.estimate_memory(replicated)) {
-            Some(max) => replicated.state.store.usage.track(databases, max, leader.is_some()),
-            None => replicated.state.store.usage.stop(),
-        }
-        replicated.state.store.usage.set_time(replicated.state.read_time);
-        let count_min =
-            if replicated.raft.now() >= self.report_at { 1 } else { REPORTED_READS_MAX / 2 };
-        if let Some(leader) = leader
-            && let Some(hashes) = replicated.state.store.usage.take_reads(count_min)
+        // An entry that is applied late must not make its keys look new.
+        let ReplicatedState { state, raft, config, .. } = replicated;
+        let second = state.read_time.0 / 1000;
+        if second != state.store.usage.second()
+            && raft.state_age().is_some_and(|age| age <= config.election_timeout)
         {
-            self.report_at = replicated.raft.now().after(replicated.config.heartbeat);
-            replicated.raft.send(
-                leader,
-                Message::KeysRead { term: replicated.raft.term(), hashes: hashes.into() },
-            );
+            state.store.usage.advance(&state.store.table, second);
         }
-    }
-
-    /// Returns the memory that the keys can reach under the other limits. It only grows, and in
-    /// large steps, because a change resets the tracked usage.
-    fn estimate_memory(&mut self, replicated: &ReplicatedState) -> Option<u64> {
-        let of_databases = replicated.gauges().of_databases().filter(|it| it.1.evicts());
-        let of_databases = of_databases.map(|it| it.2.max).fold(0, u64::saturating_add);
-        let max = replicated.gauges().checked().map(|it| it.max).min().unwrap_or(of_databases);
-        if max / 4 > self.tracked_bytes {
-            self.tracked_bytes = max;
+        if state.store.usage.second() == 0 {
+            return;
         }
-        Some(self.tracked_bytes).filter(|bytes| *bytes > 0)
+        let mut measures = Measures::default();
+        measures.add(replicated.gauges().unlisted_databases(), replicated.config.evict);
+        let state = &mut replicated.state;
+        for (number, limit) in state.store.limits.iter() {
+            measures.add(1 << state.metadata.db_index(number), limit.policy);
+        }
+        let has_peers = replicated.raft.voters() != [replicated.config.id];
+        state.store.usage.configure(measures, has_peers);
+        if has_peers && state.store.usage.decides_eviction() {
+            self.sharing.tick(replicated);
+        }
     }
 }
 

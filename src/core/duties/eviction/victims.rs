@@ -1,9 +1,17 @@
-//! Chooses the keys of an eviction.
+//! Chooses the keys of an eviction: the best fifth of each random sample.
+//!
+//! Redis evicts one of five sampled keys too. A more exact choice gains almost no hits, and loses
+//! many on a loop that is a little larger than the cache. For the same reason, chance decides
+//! between keys of equal rank.
+
+use std::cmp::Reverse;
 
 use kvorum_protocol::command::Removed;
-use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_state::store::{Item, Store};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::config::Evict;
 use crate::replicated::limits::Gauge;
@@ -15,19 +23,22 @@ const URGENT_VICTIMS_MAX: usize = 8192;
 /// Soft limit on the bytes of key names in one entry.
 const VICTIM_KEY_BYTES_SOFT: usize = 256 << 10;
 
-/// A sample has this many keys, of which at most one in `SAMPLE_PART` is evicted.
-const SAMPLE_KEYS: usize = 64;
-const SAMPLE_PART: usize = 8;
+/// A sample has this many keys, of which at most one in `SAMPLE_PART` is evicted. Under LFU, most
+/// keys have one of the lowest counts, and only a larger sample separates those as well as Redis's
+/// pool of candidates does.
+const SAMPLE_KEYS: usize = 40;
+const LFU_SAMPLE_KEYS: usize = 320;
+const SAMPLE_PART: usize = 5;
 
-/// Keys with similar names are used alike, so a sample in key order is larger, and skips keys.
-const ORDERED_SAMPLE_KEYS: usize = 4096;
-const STRIDE_MAX: usize = 32;
+/// Rare keys are found in an index. Neighbors in it are used alike, so one pass takes about this
+/// many keys, at even distances over the whole index.
+const PASS_KEYS: usize = 4096;
 
-/// Keys with a TTL are found in the table if they are at least this fraction of it.
+/// Keys with a TTL are rare if they are less than this fraction of the table.
 const VOLATILE_PART_MIN: usize = 16;
 
-/// The most expiry times of other databases that a search passes.
-const SKIPPED_DEADLINES_MAX: usize = 1 << 13;
+/// Passing a key in an index is this many times faster than testing an item of the table.
+const INDEX_SPEEDUP: usize = 4;
 
 /// Eviction frees this fraction of the limit beyond the excess.
 const FREED_PART: u64 = 64;
@@ -35,64 +46,55 @@ const FREED_PART: u64 = 64;
 /// Evictable items, in the order in which they are evicted.
 type Candidates<'s> = Box<dyn Iterator<Item = &'s Item> + 's>;
 
-/// The key at which the next sample of each sparse database starts, by store index.
-#[derive(Debug, Default)]
-pub(super) struct Cursors([Vec<u8>; DATABASES as usize]);
+/// Returns the candidates of `databases`, which has one bit for each store index. Returns `None`
+/// while a key index is being built.
+pub(super) fn candidates(
+    store: &Store,
+    databases: u32,
+    policy: Evict,
+    random: impl FnOnce() -> u64,
+) -> Option<Candidates<'_>> {
+    let is_own = move |item: &&Item| databases >> item.database() & 1 == 1;
+    let count = |db_index: &u8| {
+        let (keys, expiring) = store.database(*db_index).count_with_expired();
+        if policy.is_volatile() { expiring } else { keys }
+    };
+    let own = || (0..DATABASES).filter(|it| databases >> it & 1 == 1 && count(it) > 0);
+    let Some(largest) = own().max_by_key(count) else { return Some(Box::new(std::iter::empty())) };
+    let (random, keys) = (random(), store.database(largest).count_with_expired().0);
+    // The table has to be searched for `PASS_KEYS * store.len() / keys` items.
+    let uses_names = store.eviction().is_sparse(databases)
+        && keys * keys / (PASS_KEYS * INDEX_SPEEDUP) < store.len();
+    let deadlines = store.deadlines.count();
+    let deadlines_max = if uses_names { keys + 1 } else { store.len() / VOLATILE_PART_MIN };
+    Some(if policy.is_volatile() && deadlines < deadlines_max {
+        let items = in_passes(deadlines, random, |at, stride| store.expiry().sample(at, stride));
+        best_of_samples(store, policy, random, items.filter(is_own))
+    } else if uses_names {
+        let pass = move |at, stride| store.eviction().in_key_order(largest, at, stride);
+        _ = pass(0, 1)?;
+        let items =
+            in_passes(keys, random, move |at, stride| pass(at, stride).into_iter().flatten());
+        best_of_samples(store, policy, random, items)
+    } else {
+        best_of_samples(store, policy, random, store.table.sample(random).filter(is_own))
+    })
+}
 
-impl Cursors {
-    /// Returns the candidates of `databases`, which has one bit for each store index. Returns
-    /// `None` while a key index is being built.
-    pub(super) fn candidates<'s>(
-        &mut self,
-        store: &'s Store,
-        databases: u32,
-        policy: Evict,
-        random: impl FnOnce() -> u64,
-    ) -> Option<Candidates<'s>> {
-        let is_own = move |item: &&Item| databases >> item.database() & 1 == 1;
-        let count = |db_index: &u8| {
-            let (keys, expiring) = store.database(*db_index).count_with_expired();
-            if policy.is_volatile() { expiring } else { keys }
-        };
-        let total: usize =
-            (0..DATABASES).filter(|it| databases >> it & 1 == 1).map(|it| count(&it)).sum();
-        let is_sparse = store.eviction().is_sparse(databases);
-        // A sample of the table would pass too many keys without a TTL.
-        let is_rare = policy.is_volatile() && !is_sparse && total < store.len() / VOLATILE_PART_MIN;
-        if policy == Evict::Ttl || is_rare {
-            let mut skipped = 0;
-            let items = store.expiry().ending().take_while(move |item| {
-                skipped += usize::from(!is_own(item));
-                skipped <= SKIPPED_DEADLINES_MAX
-            });
-            let items = items.filter(move |it| is_own(it) && is_candidate(store, policy, it));
-            let mut items = items.peekable();
-            if policy != Evict::Ttl {
-                let sample = Vec::from_iter(items.take(ORDERED_SAMPLE_KEYS));
-                if sample.len() >= total.min(ORDERED_SAMPLE_KEYS).div_ceil(2) {
-                    let sample = sample.into_iter();
-                    return Some(best_of_samples(store, policy, ORDERED_SAMPLE_KEYS, sample));
-                }
-            } else if items.peek().is_some() {
-                return Some(Box::new(items));
-            }
-        }
-        let all = (0..DATABASES).filter(|it| databases >> it & 1 == 1 && count(it) > 0);
-        let Some(largest) = all.max_by_key(count) else {
-            return Some(Box::new(std::iter::empty()));
-        };
-        if !is_sparse {
-            let items = store.table.sample(random()).filter(is_own);
-            return Some(best_of_samples(store, policy, SAMPLE_KEYS, items));
-        }
-        let cursor = &mut self.0[usize::from(largest)];
-        let stride = (count(&largest) / ORDERED_SAMPLE_KEYS).clamp(1, STRIDE_MAX);
-        let items = store.eviction().in_key_order(largest, cursor, stride)?;
-        let items = items.filter(|item| is_candidate(store, policy, item));
-        let sample = Vec::from_iter(items.take(ORDERED_SAMPLE_KEYS));
-        *cursor = sample.last().map(|item| item.key().to_vec()).unwrap_or_default();
-        Some(best_of_samples(store, policy, ORDERED_SAMPLE_KEYS, sample.into_iter()))
-    }
+/// Returns the items of an index of `len` entries in random order. `pass` returns those from a
+/// position on, at a stride.
+fn in_passes<'s, I: Iterator<Item = &'s Item>>(
+    len: usize,
+    random: u64,
+    pass: impl Fn(usize, usize) -> I,
+) -> impl Iterator<Item = &'s Item> {
+    let (stride, mut rng) = (len.div_ceil(PASS_KEYS).max(1), SmallRng::seed_from_u64(random));
+    let first = rng.random_range(0..stride);
+    (first..first + stride).flat_map(move |at| {
+        let mut items = Vec::from_iter(pass(at % stride, stride));
+        items.shuffle(&mut rng);
+        items
+    })
 }
 
 fn is_candidate(store: &Store, policy: Evict, item: &Item) -> bool {
@@ -103,25 +105,27 @@ fn is_candidate(store: &Store, policy: Evict, item: &Item) -> bool {
 fn best_of_samples<'s>(
     store: &'s Store,
     policy: Evict,
-    sample_keys: usize,
+    random: u64,
     items: impl Iterator<Item = &'s Item> + 's,
 ) -> Candidates<'s> {
     let mut items = items.filter(move |item| is_candidate(store, policy, item));
-    let rank = move |item: &Item| match policy {
-        Evict::Ttl => item.deadline().map_or(0, |deadline| deadline.0),
-        Evict::Lrm | Evict::VolatileLrm => item.version().0,
-        Evict::Random | Evict::VolatileRandom => mix(item.version().0, 0x9e37_79b9_7f4a_7c15),
-        _ => u64::from(u8::MAX - store.eviction().idleness(item)),
-    };
-    let mut is_first = true;
+    let is_lfu = matches!(policy, Evict::Lfu | Evict::VolatileLfu);
+    let sample_keys = if is_lfu { LFU_SAMPLE_KEYS } else { SAMPLE_KEYS };
+    let (mut is_first, mut rng) = (true, SmallRng::seed_from_u64(random));
     let samples = std::iter::from_fn(move || {
         let mut sample: Vec<&Item> = items.by_ref().take(sample_keys).collect();
         // A short last sample may hold only hot keys.
         if !std::mem::take(&mut is_first) && sample.len() < sample_keys {
             return None;
         }
-        sample.sort_by_cached_key(|item| (rank(item), item.version()));
+        match policy {
+            Evict::Random | Evict::VolatileRandom => {}
+            Evict::Ttl => sample.sort_by_key(|item| item.deadline()),
+            _ => sample.sort_by_cached_key(|item| Reverse(store.eviction().rank(item))),
+        }
         sample.truncate(sample.len().div_ceil(SAMPLE_PART));
+        // A small eviction takes only the first ones, and must not be more exact than a large one.
+        sample.shuffle(&mut rng);
         Some(sample)
     });
     Box::new(samples.flatten())

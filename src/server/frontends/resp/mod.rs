@@ -121,6 +121,8 @@ impl Protocol for RespFrontend {
         if !self.reports.is_empty() {
             self.run_reports(client, turn, out);
         }
+        // `CLIENT NO-TOUCH` in a transaction runs with the reports.
+        client.is_no_touch = self.state.is_no_touch;
         if self.reports.is_empty() && self.must_reconnect(turn.node.leads(), input) {
             return Served { consumed: input.len(), pause: Pause::Close };
         }
@@ -504,6 +506,7 @@ impl RespFrontend {
         };
         turn.server.scratch.lists = lists;
         turn.server.scratch.reply = reply;
+        client.is_no_touch = self.state.is_no_touch;
         self.note_own_write(client, turn, &lifecycle);
         match done {
             Ok(()) => self.end_command(client, turn, lifecycle, args, &out[start..]),

@@ -293,6 +293,7 @@ impl Item {
         let record = files.append(if is_large { &piece } else { self.value() }, owner(self));
         let value = (record, self.value_facts());
         let absent = Item::of_record(self.version(), &self.fields(), self.key(), value);
+        absent.set_mark(self.mark());
         Some(std::mem::replace(self, absent))
     }
 
@@ -308,7 +309,7 @@ impl Item {
     /// Replaces a cold item by one that has its value in memory.
     #[inline(never)]
     pub(crate) fn make_resident(&mut self) {
-        *self = self.with_fields(self.version(), &self.fields());
+        self.assign(self.with_fields(self.version(), &self.fields()));
     }
 
     /// Moves a cold value into an item with other metadata, unless that cannot be cold.

@@ -26,6 +26,7 @@
 mod cold;
 pub(super) mod document;
 mod footprint;
+mod handle;
 mod shape;
 mod vacated;
 
@@ -43,12 +44,14 @@ use super::attributes::PackedAttributes;
 use super::buffer::Buffer;
 use super::fields::{Fields, Form};
 use super::size_class::size_class;
+use super::usage::Mark;
 use crate::zero_copy::Lent;
 
 use cold::{Cold, ColdCollection};
 pub(crate) use cold::{CollectionFacts, ValueFacts};
 use document::{Document, is_large_document};
 pub(super) use footprint::Footprint;
+use handle::Handle;
 use shape::{
     DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
 };
@@ -107,11 +110,8 @@ impl Deref for SharedItem {
 pub struct Item {
     /// Invariant: the only pointer to an allocation whose header describes its layout, and whose
     /// fields, key and value are initialized.
-    header: NonNull<u8>,
+    handle: Handle,
 }
-
-// SAFETY: an `Item` owns its allocation as a `Box` does, and its reference is `Send`.
-unsafe impl Send for Item {}
 
 impl Item {
     /// Copies `key` and `value` into a new item.
@@ -198,7 +198,10 @@ impl Item {
             write_header(header, shape, version, fields, key.len());
             let start = header.as_ptr();
             start.add(shape.offset(INDIRECT)).copy_from_nonoverlapping(key.as_ptr(), key.len());
-            (Item { header }, start.add(value_at(shape, key.len())))
+            (
+                Item { handle: Handle::new(header, Mark::UNKNOWN) },
+                start.add(value_at(shape, key.len())),
+            )
         }
     }
 
@@ -339,8 +342,8 @@ impl Item {
     #[inline(always)]
     pub fn key(&self) -> &[u8] {
         let at = self.shape().offset(INDIRECT);
-        // SAFETY: the invariant of `header`; `&self` keeps the allocation alive and unchanged.
-        unsafe { std::slice::from_raw_parts(self.header.as_ptr().add(at), self.key_len()) }
+        // SAFETY: the invariant of `handle`; `&self` keeps the allocation alive and unchanged.
+        unsafe { std::slice::from_raw_parts(self.header().as_ptr().add(at), self.key_len()) }
     }
 
     /// The bytes of a string or of a packed collection. A large collection has none. An
@@ -400,10 +403,11 @@ impl Item {
     #[inline(always)]
     pub(super) fn set_fields(&mut self, version: LogIndex, fields: &Fields) {
         if !self.rewrite_header(version, fields, self.shape().storage()) {
-            *self = self
+            let item = self
                 .take_cold(version, fields)
                 .or_else(|| document::take(self, version, fields))
                 .unwrap_or_else(|| self.with_fields(version, fields));
+            self.assign(item);
         }
     }
 
@@ -414,7 +418,7 @@ impl Item {
         let fits = shape.has_layout_of(self.shape()) && trailer_of(fields) == self.trailer();
         if fits {
             // SAFETY: the layout stays the same.
-            unsafe { write_header(self.header, shape, version, fields, key_len) }
+            unsafe { write_header(self.header(), shape, version, fields, key_len) }
         }
         fits
     }
@@ -432,7 +436,7 @@ impl Item {
         {
             buffer.assign(value);
         } else {
-            *self = Item::new(self.version(), &self.fields(), self.key(), value);
+            self.assign(Item::new(self.version(), &self.fields(), self.key(), value));
         }
     }
 
@@ -443,7 +447,7 @@ impl Item {
         assert!(len <= VALUE_BYTES_MAX);
         if len >= LONG_VALUE_BYTES && self.buffer_mut().is_none() {
             let buffer = Buffer::new(self.value());
-            *self = Item::of_buffer(self.version(), &self.fields(), self.key(), buffer);
+            self.assign(Item::of_buffer(self.version(), &self.fields(), self.key(), buffer));
         }
         if let Some(buffer) = self.buffer_mut() {
             buffer.resize(at, len)[..bytes.len()].copy_from_slice(bytes);
@@ -474,7 +478,7 @@ impl Item {
             if len > former_len {
                 start.add(former_len).write_bytes(0, len - former_len);
             }
-            self.header.cast().write(shape);
+            self.header().cast().write(shape);
             Some(std::slice::from_raw_parts_mut(start, len))
         }
     }
@@ -503,8 +507,9 @@ impl Item {
             let Some(header) = NonNull::new(alloc(layout(bytes))) else {
                 handle_alloc_error(layout(bytes))
             };
-            header.copy_from_nonoverlapping(self.header, bytes);
-            let former = std::mem::replace(&mut self.header, header);
+            header.copy_from_nonoverlapping(self.header(), bytes);
+            let former = self.header();
+            self.handle = Handle::new(header, self.mark());
             Vec::from_raw_parts(former.as_ptr().cast(), 0, bytes / ALIGN)
         }
     }
@@ -512,22 +517,22 @@ impl Item {
     /// Prefetches the header and the start of the key.
     #[inline]
     pub fn prefetch_key(&self) {
-        prefetch(self.header.as_ptr());
+        prefetch(self.header().as_ptr());
     }
 
     /// Prefetches the item's first cache lines.
     #[inline]
     pub fn prefetch(&self) {
-        prefetch(self.header.as_ptr());
-        prefetch(self.header.as_ptr().wrapping_add(64));
-        prefetch(self.header.as_ptr().wrapping_add(128));
+        prefetch(self.header().as_ptr());
+        prefetch(self.header().as_ptr().wrapping_add(64));
+        prefetch(self.header().as_ptr().wrapping_add(128));
     }
 
     /// Prefetches about `len` bytes of the item, up to 1 KiB, without accessing it.
     #[inline]
     pub(super) fn prefetch_bytes(&self, len: usize) {
         for offset in (0..len.min(1024) + 64).step_by(64) {
-            prefetch(self.header.as_ptr().wrapping_add(offset));
+            prefetch(self.header().as_ptr().wrapping_add(offset));
         }
     }
 
@@ -537,6 +542,29 @@ impl Item {
         if !self.is_absent() && self.reference::<Document>().is_none() {
             self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
         }
+    }
+
+    /// Returns the record of the key's use.
+    #[inline(always)]
+    pub(super) fn mark(&self) -> Mark {
+        self.handle.mark.get()
+    }
+
+    #[inline(always)]
+    pub(super) fn set_mark(&self, mark: Mark) {
+        self.handle.mark.set(mark);
+    }
+
+    /// Replaces the item by another one of the same key, and keeps the mark.
+    #[inline]
+    pub(super) fn assign(&mut self, other: Item) {
+        other.set_mark(self.mark());
+        *self = other;
+    }
+
+    #[inline(always)]
+    fn header(&self) -> NonNull<u8> {
+        self.handle.pointer()
     }
 
     #[inline(always)]
@@ -577,7 +605,7 @@ impl Item {
     fn value_start(&self) -> *mut u8 {
         // SAFETY: the value is within the allocation. Unlike with `wrapping_add`, the compiler
         // knows that the address is not null, so a test for a reference need not compute it.
-        unsafe { self.header.add(value_at(self.shape(), self.key_len())).as_ptr() }
+        unsafe { self.header().add(value_at(self.shape(), self.key_len())).as_ptr() }
     }
 
     /// Returns the address of the item's reference, if it has this type.
@@ -588,7 +616,7 @@ impl Item {
 
     #[inline(always)]
     fn reference<T: Reference>(&self) -> Option<&T> {
-        // SAFETY: the invariant of `header`; `&self` keeps the reference alive and unchanged.
+        // SAFETY: the invariant of `handle`; `&self` keeps the reference alive and unchanged.
         self.slot().map(|slot| unsafe { &*slot })
     }
 
@@ -611,7 +639,7 @@ impl Item {
     #[inline(always)]
     unsafe fn read<T: Copy>(&self, at: usize) -> T {
         // SAFETY: the caller upholds the contract.
-        unsafe { self.header.add(at).cast().read_unaligned() }
+        unsafe { self.header().add(at).cast().read_unaligned() }
     }
 }
 
@@ -624,7 +652,7 @@ impl fmt::Debug for Item {
 impl Drop for Item {
     #[inline]
     fn drop(&mut self) {
-        // SAFETY: the invariant of `header`.
+        // SAFETY: the invariant of `handle`.
         unsafe {
             if let Some(buffer) = self.slot::<Buffer>() {
                 buffer.drop_in_place();
@@ -639,7 +667,7 @@ impl Drop for Item {
                 self.end_accounting();
                 cold.drop_in_place();
             }
-            dealloc(self.header.as_ptr(), layout(self.own_bytes()));
+            dealloc(self.header().as_ptr(), layout(self.own_bytes()));
         }
     }
 }

@@ -100,7 +100,7 @@ fn a_patch_fills_a_gap_with_zeros() {
 fn an_evacuated_item_keeps_its_contents() {
     for value in [vec![7; 100], vec![7; 5000]] {
         let mut item = Item::new(LogIndex(3), &Fields::plain(LogIndex(1)), b"key", &value);
-        let addresses = |item: &Item| [item.header.addr().get(), item.value().as_ptr().addr()];
+        let addresses = |item: &Item| [item.header().addr().get(), item.value().as_ptr().addr()];
         let (before, bytes, mut vacated) = (addresses(&item), item.bytes(), Vacated::default());
         assert_eq!(vacated.add(&mut item, |at| before.contains(&at)), bytes);
         assert!(vacated.free(1) && addresses(&item).iter().all(|at| !before.contains(at)));

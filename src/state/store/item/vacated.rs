@@ -17,7 +17,7 @@ impl Vacated {
     #[inline]
     pub fn add(&mut self, item: &mut Item, is_avoided: impl Fn(usize) -> bool + Copy) -> usize {
         let mut bytes = item.loaded_mut().map_or(0, |loaded| self.add(loaded, is_avoided));
-        while is_avoided(item.header.addr().get()) {
+        while is_avoided(item.header().addr().get()) {
             bytes += item.own_bytes();
             self.items.push(item.reallocate());
         }

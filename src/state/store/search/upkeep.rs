@@ -74,7 +74,11 @@ impl Source for Indexed<'_> {
         if pending.sets().iter().any(|keys| keys.contains(key)) {
             return None;
         }
-        store.read(store.table.hash_in(*database, key), *database, key)?.collection()
+        // As in Redis, a search does not count as a use of its documents.
+        let hash = store.table.hash_in(*database, key);
+        let item = store.item_hashed(hash, *database, key)?;
+        store.tier.iter().for_each(|tier| tier.note_read(hash, item));
+        item.collection()
     }
 
     fn fetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {

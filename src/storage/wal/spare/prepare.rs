@@ -42,7 +42,7 @@ pub struct TooLittleSpace {
 #[error("the file system has no inodes left")]
 pub struct NoInodes;
 
-/// The order for a segment.
+/// The parameters of a new segment.
 pub struct Preparation {
     pub sequence: u64,
     pub bytes: u64,
@@ -55,7 +55,7 @@ pub struct Preparation {
 }
 
 impl Preparation {
-    /// Returns the order for a new file.
+    /// Returns the parameters of a segment that recycles no file.
     pub fn new(sequence: u64, bytes: u64) -> Preparation {
         let reserve = ReserveUse::default();
         Preparation { sequence, bytes, recycle: None, reserve, promised: None }
