@@ -95,7 +95,7 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 23] = [
+const UNSAFE: [&str; 24] = [
     "src/storage/disk/cache_id.rs",
     "src/storage/disk/clones.rs",
     "src/storage/disk/durable_write.rs",
@@ -103,6 +103,7 @@ const UNSAFE: [&str; 23] = [
     "src/values/ring.rs",
     "src/server/allocator.rs",
     "src/server/connection/batch.rs",
+    "src/state/store/item/handle.rs",
     "src/state/store/item/mod.rs",
     "src/state/store/buffer.rs",
     "src/state/zero_copy.rs",

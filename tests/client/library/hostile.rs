@@ -259,8 +259,11 @@ fn a_read_that_blocks_the_server_for_seconds_succeeds_at_the_second_attempt() {
             while let Ok(Some((frame, length))) = decode_request(&input, &Limits::default()) {
                 if let Ok(Request::Read(_)) = frame.request {
                     count.fetch_add(1, Ordering::Relaxed);
-                    // This is the duration of the command.
-                    std::thread::sleep(Duration::from_secs(2));
+                    // The command takes this long, unless the client closes the connection.
+                    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+                    if stream.read_to_end(&mut Vec::new()).is_ok() {
+                        return;
+                    }
                     respond(&mut stream, frame.head.id, &Response::NotFound);
                 }
                 input.drain(..length);

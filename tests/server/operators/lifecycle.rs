@@ -73,10 +73,12 @@ fn the_use_of_a_key_is_reported_to_reads_only() {
     ask(client, "SET k v");
     assert!(ask(client, "OBJECT FREQ k").starts_with("-ERR An LFU"));
     ask(client, "CONFIG SET maxmemory-policy allkeys-lfu");
-    assert_eq!([ask(client, "GET k"), ask(client, "GET k")], ["$1 v "; 2]);
-    assert_eq!([ask(client, "OBJECT FREQ k"), ask(client, "OBJECT FREQ k")], [":2 "; 2]);
+    assert_eq!(ask(client, "GET k"), "$1 v ");
     let script = "return(redis.call('OBJECT','FREQ','k')) 0";
-    assert_eq!(ask(client, &format!("EVAL_RO {script}")), ":2 ");
+    // The read has raised the count from 5, and a new minute may lower it again.
+    for line in ["OBJECT FREQ k", &format!("EVAL_RO {script}")].repeat(50) {
+        std::assert_matches!(&*ask(client, line), ":6 " | ":5 ", "{line}");
+    }
     assert!(ask(client, &format!("EVAL {script}")).starts_with("-ERR An LFU"));
     for command in ["MULTI", "SET a 1", "OBJECT FREQ k", &format!("EVAL_RO {script}")] {
         ask(client, command);

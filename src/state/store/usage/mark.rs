@@ -60,8 +60,8 @@ pub(super) fn decayed(count: u8, minutes: u64) -> u8 {
 impl Mark {
     pub(in crate::store) const UNKNOWN: Mark = Mark(0);
 
-    /// Encodes a count as of the second `now`. The low bits of `phase` must be the same in all marks
-    /// of a key.
+    /// Encodes a count as of the second `now`. The low bits of `phase` must be the same in all
+    /// marks of a key.
     #[inline]
     pub(super) fn of_count(count: u8, now: u64, phase: u64) -> Mark {
         let minute = low_bits(minute(now, phase), MINUTES);
@@ -140,8 +140,10 @@ mod tests {
                     let minutes = minute(later, phase) - minute(start, phase);
                     let count = KeyUsage::Frequency(decayed(255, minutes));
                     prop_assert_eq!(marks[1].decode(later), Some(count));
-                    let Some(KeyUsage::IdleSeconds(idle)) = marks[0].decode(later) else { panic!() };
-                    let error = if now - start <= EXACT_SECONDS_MAX { 0 } else { 2 * PERIOD_SECONDS };
+                    let decoded = marks[0].decode(later);
+                    let Some(KeyUsage::IdleSeconds(idle)) = decoded else { panic!() };
+                    let is_exact = now - start <= EXACT_SECONDS_MAX;
+                    let error = if is_exact { 0 } else { 2 * PERIOD_SECONDS };
                     prop_assert!(idle <= later - start);
                     prop_assert!(idle + error >= (later - start).min(IDLE_SECONDS_MAX));
                 }

@@ -35,7 +35,7 @@ const LATEST_USES: usize = 32;
 /// Further reads are not reported until the collected ones are taken.
 const REPORT_BYTES_MAX: usize = 1 << 20;
 
-/// The databases by the measure that their policies need. Each set has one bit for each store index.
+/// The databases by the measure that their policies need. A set has one bit for each store index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measures {
     /// The databases that evict by any measure. Other databases record the last use, as in Redis.

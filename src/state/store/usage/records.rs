@@ -3,8 +3,8 @@
 //! A record has a key's hash (`u64`) and its [`Mark`] (`u16`), little-endian. The receiver keeps
 //! the mark that shows more use, so records may be lost, repeated or reordered.
 //!
-//! A key without a mark has no record. Instead, one record without a mark has the second since which
-//! those keys are unused. The receiver would otherwise take them for new.
+//! A key without a mark has no record. Instead, one record without a mark has the second since
+//! which those keys are unused. The receiver would otherwise take them for new.
 
 use kvorum_protocol::limits::USAGE_RECORD_BYTES;
 
