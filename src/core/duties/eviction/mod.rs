@@ -203,9 +203,6 @@ impl Evictor {
         {
             state.store.usage.advance(&state.store.table, second);
         }
-        if state.store.usage.second() == 0 {
-            return;
-        }
         let mut measures = Measures::default();
         measures.add(replicated.gauges().unlisted_databases(), replicated.config.evict);
         let state = &mut replicated.state;

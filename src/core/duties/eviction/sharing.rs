@@ -42,8 +42,10 @@ impl Sharing {
                 send(replicated, voter, UsageStep::Report, report.clone());
             }
         }
-        // The marks of keys that this node does not have yet would be lost.
+        // The marks of keys that this node does not have yet would be lost, and comparing marks
+        // needs the time.
         if replicated.state.store.usage.received_buckets < BUCKETS
+            && replicated.state.store.usage.second() != 0
             && now >= self.request_at
             && replicated.raft.election().is_voter()
             && replicated.raft.has_applied_first_commit()

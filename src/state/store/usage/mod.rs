@@ -147,7 +147,8 @@ impl Usage {
     /// Sets whether lookups leave the marks unchanged, and returns the former setting.
     #[inline]
     pub(crate) fn set_muted(&self, is_muted: bool) -> bool {
-        self.has_rules.set(is_muted || self.decides_eviction());
+        // A count needs the time. Until the first second, `fresh` marks every use as unknown.
+        self.has_rules.set(is_muted || self.decides_eviction() && self.now.get() != 0);
         self.is_muted.replace(is_muted)
     }
 

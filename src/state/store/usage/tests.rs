@@ -20,6 +20,7 @@ fn fill(store: &mut Store, keys: u32) {
 fn store_of(keys: u32, policy: EvictionPolicy) -> Store {
     let mut store = empty_store(policy);
     pass(&store, 0);
+    store.usage.configure(store.usage.measures, true);
     fill(&mut store, keys);
     store
 }
