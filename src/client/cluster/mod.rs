@@ -188,30 +188,30 @@ impl Cluster {
             drop(state);
             head.timeout_ms = timeout_ms(deadline.saturating_duration_since(now));
             let along = asks_members.then_some(&Request::Members);
-            let missed =
-                match ask(&pool, Call { head, request, along, deadline, abandoned_at }, now) {
-                    Ok(Answer { reply, came_at, news }) => {
-                        let is_read = matches!(request, Request::Read(_));
-                        let round_trip = (is_read && !asks_members).then(|| came_at - now);
-                        now = came_at;
-                        let mut state = self.lock();
-                        state.learn(node, news, &self.home, now);
-                        let heard = Heard::from(&reply);
-                        let router = &mut state.router;
-                        let verdict = retry.heard(router, node, &heard, round_trip, now);
-                        drop(state);
-                        match verdict {
-                            Verdict::Done => return Ok(CallResult::Reply(reply)),
-                            Verdict::NewSession => return Ok(CallResult::NewSession),
-                            Verdict::Again => failures.error_reply(pool, reply),
-                            Verdict::Fail(end) => {
-                                return Err(FailedAttempt::error_reply(pool, reply).error(end));
-                            }
+            let call = Call { head, request, along, deadline, abandoned_at };
+            let missed = match ask(&pool, call, now) {
+                Ok(Answer { reply, came_at, news }) => {
+                    let is_read = matches!(request, Request::Read(_));
+                    let round_trip = (is_read && !asks_members).then(|| came_at - now);
+                    now = came_at;
+                    let mut state = self.lock();
+                    state.learn(node, news, &self.home, now);
+                    let heard = Heard::from(&reply);
+                    let router = &mut state.router;
+                    let verdict = retry.heard(router, node, &heard, round_trip, now);
+                    drop(state);
+                    match verdict {
+                        Verdict::Done => return Ok(CallResult::Reply(reply)),
+                        Verdict::NewSession => return Ok(CallResult::NewSession),
+                        Verdict::Again => failures.error_reply(pool, reply),
+                        Verdict::Fail(end) => {
+                            return Err(FailedAttempt::error_reply(pool, reply).error(end));
                         }
-                        continue;
                     }
-                    Err(missed) => missed,
-                };
+                    continue;
+                }
+                Err(missed) => missed,
+            };
             now = Instant::now();
             let mut state = self.lock();
             match missed {

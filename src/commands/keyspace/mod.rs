@@ -68,7 +68,7 @@ pub(crate) fn find_string<'k>(
 }
 
 /// Looks a key up without counting a use, as Redis does for `TYPE` or `TTL`.
-pub fn peek<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Option<Found<'k>> {
+pub(crate) fn peek<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Option<Found<'k>> {
     let was_muted = keys.mute_usage(true);
     let found = keys.find(key);
     keys.mute_usage(was_muted);

@@ -1,6 +1,5 @@
 //! Passes blocking commands to the replica's [waiters](kvorum_replica::blocking).
 
-use kvorum_core::ReplyTo;
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, ErrorCode, Response};
@@ -47,14 +46,8 @@ impl ClientState {
     ) -> Result<Execution, Response<'t>> {
         let (group, level) =
             if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
-        let stamp = turn.server.latencies.stamp(group);
         let request = BlockRequest {
-            to: ReplyTo {
-                stamp,
-                forwards: self.may_forward(),
-                is_no_touch: self.is_no_touch,
-                ..ReplyTo::new(self.id, tag)
-            },
+            to: self.reply_to(turn, tag, group),
             call,
             session: command.session,
             credentials: self.access.without_quota(),

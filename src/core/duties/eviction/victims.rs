@@ -59,8 +59,8 @@ pub(super) fn candidates(
         let (keys, expiring) = store.database(*db_index).count_with_expired();
         if policy.is_volatile() { expiring } else { keys }
     };
-    let own = || (0..DATABASES).filter(|it| databases >> it & 1 == 1 && count(it) > 0);
-    let Some(largest) = own().max_by_key(count) else { return Some(Box::new(std::iter::empty())) };
+    let own = (0..DATABASES).filter(|it| databases >> it & 1 == 1 && count(it) > 0);
+    let Some(largest) = own.max_by_key(count) else { return Some(Box::new(std::iter::empty())) };
     let (random, keys) = (random(), store.database(largest).count_with_expired().0);
     // The table has to be searched for `PASS_KEYS * store.len() / keys` items.
     let uses_names = store.eviction().is_sparse(databases)

@@ -36,7 +36,7 @@ const LATEST_USES: usize = 32;
 const REPORT_BYTES_MAX: usize = 1 << 20;
 
 /// The databases by the measure that their policies need. A set has one bit for each store index.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Default)]
 pub struct Measures {
     /// The databases that evict by any measure. Other databases record the last use, as in Redis.
     evicting: u32,
@@ -65,8 +65,17 @@ fn has(databases: u32, db_index: u8) -> bool {
     databases >> db_index & 1 == 1
 }
 
+/// Rates a use: the higher the number, the sooner its key is evicted.
+#[inline]
+fn idleness(usage: KeyUsage) -> u64 {
+    match usage {
+        KeyUsage::IdleSeconds(idle) => idle,
+        KeyUsage::Frequency(count) => (u8::MAX - count).into(),
+    }
+}
+
 /// The higher its rank, the sooner a key is evicted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     idleness: u64,
     /// The uses of other keys since its last one, up to [`LATEST_USES`].
@@ -166,15 +175,8 @@ impl Usage {
     }
 
     /// Sets the present second, and renews the marks that are due.
-    #[inline]
-    pub fn advance(&self, table: &Table, second: u64) {
-        if second != self.now.get() {
-            self.begin_second(table, second);
-        }
-    }
-
     #[cold]
-    fn begin_second(&self, table: &Table, now: u64) {
+    pub fn advance(&self, table: &Table, now: u64) {
         let before = self.now.replace(now);
         self.fresh.set(Mark::of_idle_time(0, now));
         if before == 0 {
@@ -208,15 +210,6 @@ impl Usage {
     #[must_use]
     pub fn of(&self, item: &Item) -> KeyUsage {
         self.measure(item.database(), item.mark())
-    }
-
-    /// Rates a mark: the higher the number, the sooner its key is evicted.
-    #[inline]
-    fn idleness(&self, db_index: u8, mark: Mark) -> u64 {
-        match self.measure(db_index, mark) {
-            KeyUsage::IdleSeconds(idle) => idle,
-            KeyUsage::Frequency(count) => (u8::MAX - count).into(),
-        }
     }
 
     #[inline(always)]
@@ -288,9 +281,10 @@ impl Usage {
     pub(super) fn rank(&self, hash: KeyHash, item: &Item) -> Rank {
         let earlier = |count: &usize| self.next_latest.get().wrapping_sub(1 + count) % LATEST_USES;
         let since = (0..LATEST_USES).find(|count| self.latest[earlier(count)].get() == hash.0);
-        let was_read = matches!(self.of(item), KeyUsage::Frequency(count) if count > FIRST_COUNT);
+        let usage = self.of(item);
+        let was_read = matches!(usage, KeyUsage::Frequency(count) if count > FIRST_COUNT);
         Rank {
-            idleness: self.idleness(item.database(), item.mark()),
+            idleness: idleness(usage),
             later_uses: since.unwrap_or(LATEST_USES),
             age: if was_read { u64::MAX - item.version().0 } else { 0 },
         }

@@ -8,7 +8,7 @@
 
 use kvorum_protocol::limits::USAGE_RECORD_BYTES;
 
-use super::Mark;
+use super::{Mark, idleness};
 use crate::store::{Item, KeyHash, Store};
 
 pub(super) fn put_record(hash: KeyHash, mark: Mark, out: &mut Vec<u8>) {
@@ -49,8 +49,8 @@ impl UsageRecords<'_> {
             let is_ambiguous = table.items_with(hash).nth(1).is_some();
             let item = table.items_with(hash).find(|it| !is_ambiguous || table.hash_of(it) == hash);
             let Some(item) = item else { continue };
-            let idleness = |mark| usage.idleness(item.database(), mark);
-            if item.mark() == Mark::UNKNOWN || idleness(mark) < idleness(item.mark()) {
+            let received = usage.measure(item.database(), mark);
+            if item.mark() == Mark::UNKNOWN || idleness(received) < idleness(usage.of(item)) {
                 item.set_mark(mark);
             }
         }
